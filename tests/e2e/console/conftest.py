@@ -9,5 +9,6 @@ from tests.support.services.browser import Browser
 @pytest.fixture(scope="module")
 def browser(tmp_path_factory):
     requires("chromium")
-    with Browser(tmp_path_factory.mktemp("browser")) as found:
+    # A new process for each page would double the CPU time of opening it.
+    with Browser(tmp_path_factory.mktemp("browser"), "--process-per-site") as found:
         yield found

@@ -97,20 +97,20 @@ def test_console_of_a_stack_downloads_a_workbook_in_the_zone_of_its_settings(con
     assert rows == [["noted", "value"], [datetime.fromisoformat("2026-03-02 01:40"), 1.8]]
 
 
-def test_file_imported_in_the_browser_is_recognized_by_the_import_command(console: str, tmp_path: Path) -> None:
-    requires("chromium")
+def test_file_imported_in_the_browser_is_recognized_by_the_import_command(
+    console: str, browser: Browser, tmp_path: Path
+) -> None:
     file = tmp_path / "attic.csv"
     file.write_text("time;lux\n" + "".join(f"03/04/2026 10:{minute:02};{minute},5\n" for minute in range(50)))
-    with Browser(tmp_path) as browser:
-        browser.open(f"{console}/import.html", width=1440, height=900)
-        browser.until("document.querySelector('#file') !== null")
-        chooser = browser.ask("Runtime.evaluate", expression="document.querySelector('#file')")["result"]["objectId"]
-        browser.ask("DOM.setFileInputFiles", objectId=chooser, files=[str(file)])
-        for button in (".ways button", "#found .main", "#found a.button"):  # the day comes first; import; show it
-            browser.until(f"document.querySelector('{button}') !== null")
-            browser.value(f"document.querySelector('{button}').click()")
-        browser.until("document.querySelector('.now')?.textContent === '49.5'")
-        assert browser.errors == []
+    browser.open(f"{console}/import.html", width=1440, height=900)
+    browser.until("document.querySelector('#file') !== null")
+    chooser = browser.ask("Runtime.evaluate", expression="document.querySelector('#file')")["result"]["objectId"]
+    browser.ask("DOM.setFileInputFiles", objectId=chooser, files=[str(file)])
+    for button in (".ways button", "#found .main", "#found a.button"):  # the day comes first; import; show it
+        browser.until(f"document.querySelector('{button}') !== null")
+        browser.value(f"document.querySelector('{button}').click()")
+    browser.until("document.querySelector('.now')?.textContent === '49.5'")
+    assert browser.errors == []
     directory = _read(f"{console}/api/overview")["directory"]
     assert not list(Path(directory, "uploads").rglob("*.csv"))
     command = edgewater("import", file, "--dir", directory)
@@ -118,66 +118,64 @@ def test_file_imported_in_the_browser_is_recognized_by_the_import_command(consol
     assert "all 50 rows are already imported, device attic" in again.stdout
 
 
-def test_console_asks_for_an_encoding_and_lets_the_answer_be_corrected(console: str, tmp_path: Path) -> None:
-    requires("chromium")
+@pytest.mark.extended
+def test_console_asks_for_an_encoding_and_lets_the_answer_be_corrected(
+    console: str, browser: Browser, tmp_path: Path
+) -> None:
     file = tmp_path / "cellar.csv"
     file.write_text("time;Průtok\n2026-03-13T08:00Z;1,5\n", "cp1250")
     field = "document.querySelector('input[name=encoding]')"
-    with Browser(tmp_path) as browser:
-        browser.open(f"{console}/import.html", width=1440, height=900)
-        browser.until("document.querySelector('#file') !== null")
-        chooser = browser.ask("Runtime.evaluate", expression="document.querySelector('#file')")["result"]["objectId"]
-        browser.ask("DOM.setFileInputFiles", objectId=chooser, files=[str(file)])
-        browser.until("document.querySelector('.ways')?.textContent.includes('time;Průtok')")
-        browser.value("document.querySelector('.ways button').click()")
-        browser.until(f"{field}?.value === 'cp1252' && document.body.textContent.includes('Prùtok')")
-        browser.value(f"{field}.value = 'cp1250'; {field}.dispatchEvent(new Event('change'))")
-        browser.until("document.body.textContent.includes('Průtok')")
-        assert "--encoding=cp1250" in browser.value("document.body.textContent")
-        assert browser.errors == []
+    browser.open(f"{console}/import.html", width=1440, height=900)
+    browser.until("document.querySelector('#file') !== null")
+    chooser = browser.ask("Runtime.evaluate", expression="document.querySelector('#file')")["result"]["objectId"]
+    browser.ask("DOM.setFileInputFiles", objectId=chooser, files=[str(file)])
+    browser.until("document.querySelector('.ways')?.textContent.includes('time;Průtok')")
+    browser.value("document.querySelector('.ways button').click()")
+    browser.until(f"{field}?.value === 'cp1252' && document.body.textContent.includes('Prùtok')")
+    browser.value(f"{field}.value = 'cp1250'; {field}.dispatchEvent(new Event('change'))")
+    browser.until("document.body.textContent.includes('Průtok')")
+    assert "--encoding=cp1250" in browser.value("document.body.textContent")
+    assert browser.errors == []
 
 
-def test_console_reads_a_column_as_text_and_as_a_reading_again(console: str, tmp_path: Path) -> None:
-    requires("chromium")
+@pytest.mark.extended
+def test_console_reads_a_column_as_text_and_as_a_reading_again(console: str, browser: Browser, tmp_path: Path) -> None:
     file = tmp_path / "gate.txt"
     file.write_text("time,card\n2026-03-13T08:00Z,0417\n")
     select = """document.querySelector('select[aria-label="card is read as"]')"""
-    with Browser(tmp_path) as browser:
-        browser.open(f"{console}/import.html", width=1440, height=900)
-        browser.until("document.querySelector('#file') !== null")
-        chooser = browser.ask("Runtime.evaluate", expression="document.querySelector('#file')")["result"]["objectId"]
-        browser.ask("DOM.setFileInputFiles", objectId=chooser, files=[str(file)])
-        for meaning, shown in (("text", "0417"), ("reading", "417")):
-            browser.until(f"{select} !== null")
-            browser.value(f"{select}.value = '{meaning}'; {select}.dispatchEvent(new Event('change'))")
-            browser.until(f"{select}?.closest('tr').lastElementChild.textContent.trim() === '{shown}'")
-            assert ("--texts=card" in browser.value("document.body.textContent")) == (meaning == "text")
-        assert browser.errors == []
+    browser.open(f"{console}/import.html", width=1440, height=900)
+    browser.until("document.querySelector('#file') !== null")
+    chooser = browser.ask("Runtime.evaluate", expression="document.querySelector('#file')")["result"]["objectId"]
+    browser.ask("DOM.setFileInputFiles", objectId=chooser, files=[str(file)])
+    for meaning, shown in (("text", "0417"), ("reading", "417")):
+        browser.until(f"{select} !== null")
+        browser.value(f"{select}.value = '{meaning}'; {select}.dispatchEvent(new Event('change'))")
+        browser.until(f"{select}?.closest('tr').lastElementChild.textContent.trim() === '{shown}'")
+        assert ("--texts=card" in browser.value("document.body.textContent")) == (meaning == "text")
+    assert browser.errors == []
 
 
 def test_console_acknowledges_and_closes_an_alarm_and_saves_valid_device_attributes(
-    console: str, tmp_path: Path
+    console: str, browser: Browser
 ) -> None:
-    requires("chromium")
-    with Browser(tmp_path) as browser:
-        browser.open(f"{console}/alarms.html", width=1440, height=900)
-        browser.until("document.querySelector('#list .top-left')?.textContent.includes('<b>1</b> 71.5, above 70')")
-        browser.value("document.querySelector('#list button').click()")
-        browser.until("document.querySelector('#title').textContent === 'All alarms are acknowledged'")
-        browser.value("document.querySelectorAll('#which button')[1].click()")
-        browser.until("$('#list button:last-child')?.textContent === 'Close'")
-        browser.value("$('#list button:last-child').click()")
-        browser.until("$('#change-alarm')?.open")
-        browser.value("$('#change-alarm .main').click()")
-        browser.until("document.querySelector('#title').textContent === 'No alarm is open'")
-        browser.open(f"{console}/device.html?id=cellar", width=1440, height=900)
-        browser.until("document.querySelector('#register button') !== null")
-        typed = "typeInto('#register input', 'Keller'); typeInto('#register [name=setting]', '{}');"
-        typed += "setTimeout(() => $('#register button').click())"
-        browser.value(typed.format("stie=north"))
-        browser.until("$('#register .notice')?.textContent.includes('did you mean site')")
-        browser.value(typed.format("pressure.unit=bar"))
-        browser.until("$('h1').textContent === 'Keller' && $('.now')?.textContent === '1.8 bar'")
+    browser.open(f"{console}/alarms.html", width=1440, height=900)
+    browser.until("document.querySelector('#list .top-left')?.textContent.includes('<b>1</b> 71.5, above 70')")
+    browser.value("document.querySelector('#list button').click()")
+    browser.until("document.querySelector('#title').textContent === 'All alarms are acknowledged'")
+    browser.value("document.querySelectorAll('#which button')[1].click()")
+    browser.until("$('#list button:last-child')?.textContent === 'Close'")
+    browser.value("$('#list button:last-child').click()")
+    browser.until("$('#change-alarm')?.open")
+    browser.value("$('#change-alarm .main').click()")
+    browser.until("document.querySelector('#title').textContent === 'No alarm is open'")
+    browser.open(f"{console}/device.html?id=cellar", width=1440, height=900)
+    browser.until("document.querySelector('#register button') !== null")
+    typed = "typeInto('#register input', 'Keller'); typeInto('#register [name=setting]', '{}');"
+    typed += "setTimeout(() => $('#register button').click())"
+    browser.value(typed.format("stie=north"))
+    browser.until("$('#register .notice')?.textContent.includes('did you mean site')")
+    browser.value(typed.format("pressure.unit=bar"))
+    browser.until("$('h1').textContent === 'Keller' && $('.now')?.textContent === '1.8 bar'")
 
 
 @pytest.mark.extended
@@ -221,25 +219,21 @@ def test_standalone_console_reports_that_nothing_runs_and_exits_0_on_sigterm(tmp
         assert process.stdout.read() == ""
 
 
-def test_every_page_fits_a_phone_without_script_errors_or_injected_markup(console: str, tmp_path: Path) -> None:
-    requires("chromium")
-    with Browser(tmp_path) as browser:
-        for page, shown in PAGES.items():
-            browser.open(f"{console}/{page}", width=390, height=844)
-            browser.until(shown)
-            assert browser.errors == [], page
-            assert browser.value("document.documentElement.scrollWidth") <= 390, page
-            assert browser.value("document.querySelector('main b')") is None, page
+def test_every_page_fits_a_phone_without_script_errors_or_injected_markup(console: str, browser: Browser) -> None:
+    for page, shown in PAGES.items():
+        browser.open(f"{console}/{page}", width=390, height=844)
+        browser.until(shown)
+        assert browser.errors == [], page
+        assert browser.value("document.documentElement.scrollWidth") <= 390, page
+        assert browser.value("document.querySelector('main b')") is None, page
 
 
 @pytest.mark.extended
-def test_dragging_over_a_chart_zooms_in_and_escape_restores_the_range(console: str, tmp_path: Path) -> None:
-    requires("chromium")
-    with Browser(tmp_path) as browser:
-        browser.open(f"{console}/charts.html?d=cellar&r=pressure&last=86400", width=1440, height=900)
-        browser.until("document.querySelector('canvas') !== null")
-        browser.drag(600, 900, 300)
-        browser.until("location.search.includes('from=')")
-        browser.ask("Input.dispatchKeyEvent", type="keyDown", key="Escape")
-        browser.until("location.search.endsWith('last=86400')")
-        assert browser.errors == []
+def test_dragging_over_a_chart_zooms_in_and_escape_restores_the_range(console: str, browser: Browser) -> None:
+    browser.open(f"{console}/charts.html?d=cellar&r=pressure&last=86400", width=1440, height=900)
+    browser.until("document.querySelector('canvas') !== null")
+    browser.drag(600, 900, 300)
+    browser.until("location.search.includes('from=')")
+    browser.ask("Input.dispatchKeyEvent", type="keyDown", key="Escape")
+    browser.until("location.search.endsWith('last=86400')")
+    assert browser.errors == []

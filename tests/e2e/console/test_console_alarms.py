@@ -118,6 +118,7 @@ def test_acknowledged_alarm_is_muted_for_a_chosen_time_and_says_so_when_it_retur
     assert browser.errors == []
 
 
+@pytest.mark.extended
 def test_closing_asks_first_a_double_click_changes_one_alarm_and_ended_says_who_did_what(browser, stack, service):
     open_alarms(browser, stack, "anna")
     # The first click moves alarm 1, and its Acknowledge, under the pointer.
@@ -182,6 +183,7 @@ def test_customer_sees_the_mute_on_the_page_and_in_a_panel_but_no_name_note_or_b
     wait_for_text(browser, ".panel", "acknowledged by an operator, muted until")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("user", ["anna", "oak"])
 def test_overview_and_the_pages_of_devices_say_until_when_an_alarm_is_muted(browser, stack, service, user):
     mute_alarm(service.lake, 1, "benjamin", 7200)
@@ -202,6 +204,7 @@ def test_overview_and_the_pages_of_devices_say_until_when_an_alarm_is_muted(brow
         assert browser.value("findClippedTexts()") == []
 
 
+@pytest.mark.extended
 def test_page_introduces_alarms_without_rules_and_warns_only_of_a_service_that_has_stopped(browser, tmp_path):
     service = AlarmSetup(tmp_path, HOT)  # It creates the lake, and writes no status.
     with FakeStack(tmp_path) as stack:

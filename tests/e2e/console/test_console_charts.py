@@ -117,6 +117,7 @@ def test_link_with_another_customers_device_draws_and_downloads_the_own_lines(br
     assert {row["device"] for row in rows} == {"plug-02"}
 
 
+@pytest.mark.extended
 def test_link_that_is_full_of_unknown_devices_leaves_room_for_own_lines(browser, stack):
     sign_in(browser, stack, "oakfield")
     lines = "&".join(f"d={device}&r=power" for device, site in SITES.items() if site == "elmwood")
@@ -129,6 +130,7 @@ def test_link_that_is_full_of_unknown_devices_leaves_room_for_own_lines(browser,
     assert list_texts(browser, "#link-notes") == []
 
 
+@pytest.mark.extended
 def test_other_error_of_a_device_is_shown_and_not_counted_as_unknown(browser, stack, monkeypatch):
     def refuse(*_):
         raise RejectError("the query took too long")

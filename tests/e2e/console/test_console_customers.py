@@ -169,6 +169,7 @@ def test_each_page_shows_a_customer_only_their_devices_and_what_works(browser, s
         assert browser.errors == []
 
 
+@pytest.mark.extended
 def test_customer_on_a_phone_sees_all_fifteen_devices_and_downloads_last_month(browser, stack, dashboard, tmp_path):
     sign_in(browser, stack, "oakfield")
     browser.open(f"{stack.url}/{dashboard}", width=PHONE[0], height=PHONE[1])
@@ -203,6 +204,7 @@ def test_customer_on_a_phone_sees_all_fifteen_devices_and_downloads_last_month(b
     assert browser.errors == []
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("dashboard")
 def test_customer_sees_and_downloads_the_same_column_of_two_views(browser, stack, tmp_path, monkeypatch):
     for limit in ("SQL_TIMEOUT_S", "SQL_TOTAL_S"):  # The machine may be slow.
@@ -233,6 +235,7 @@ def test_customer_sees_and_downloads_the_same_column_of_two_views(browser, stack
     assert browser.errors == []
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("dashboard")
 def test_installer_sees_why_a_receiver_was_not_notified(browser, stack):
     now = datetime.now(UTC)
@@ -278,6 +281,7 @@ def test_installer_must_confirm_a_move_to_another_customer(browser, stack):
         register(stack.directory, {"oakfield-15": {"site": "oakfield"}})  # The other tests share the stack.
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("dashboard")
 def test_installer_orders_devices_and_gets_no_agent_advice_for_a_plain_sensor(browser, stack):
     sign_in(browser, stack, "installer")

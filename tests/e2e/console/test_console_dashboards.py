@@ -225,6 +225,7 @@ def test_selection_and_zoom_apply_to_all_panels_and_are_in_the_shared_link(brows
     until(lambda: list_texts(browser, ".about a") == ["Boiler"], what="the value panel to show the site")
 
 
+@pytest.mark.extended
 def test_selectors_are_typed_for_the_dashboard_and_for_a_panel_and_are_saved(
     browser: Browser, stack: FakeStack
 ) -> None:
@@ -353,6 +354,7 @@ def list_editor_files(browser: Browser) -> list[str]:
     return sorted(url.rpartition("/")[2] for url in urls if "editor" in url)
 
 
+@pytest.mark.extended
 def test_scripts_and_styles_of_the_editor_are_loaded_only_for_editing(browser: Browser, stack: FakeStack) -> None:
     open_dashboard(browser, stack, create(stack, value_panel("a")))
     assert list_editor_files(browser) == []
@@ -364,6 +366,7 @@ def test_scripts_and_styles_of_the_editor_are_loaded_only_for_editing(browser: B
     assert browser.errors == []
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("missing", ["pages/dashboard/panel_form.js", "styles/dashboard_editor.css"])
 def test_editor_that_cannot_be_loaded_is_reported_and_the_dashboard_stays(
     browser: Browser, stack: FakeStack, monkeypatch: pytest.MonkeyPatch, missing: str

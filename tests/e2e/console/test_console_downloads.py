@@ -94,6 +94,7 @@ def test_main_button_saves_the_first_panels_use_per_day_as_a_workbook(browser, d
     assert {type(row[0]) for row in whole_days} == {date}, "the reader gives a date for midnight"
 
 
+@pytest.mark.extended
 def test_unsorted_table_has_the_order_of_its_panel(browser, downloads):
     select_option(browser, "#downloading select", "Visits")
     choose(browser, "#downloading", "CSV")
@@ -101,6 +102,7 @@ def test_unsorted_table_has_the_order_of_its_panel(browser, downloads):
     assert [row["number"] for row in read_csv(downloads)] == shown == ["3", "2", "1"]
 
 
+@pytest.mark.extended
 def test_csv_becomes_the_main_button_if_a_workbook_is_too_large(browser, downloads, monkeypatch):
     monkeypatch.setattr(excel_download, "CELLS_MAX", 10)
     select_option(browser, "#downloading select", "Single readings behind the panels")

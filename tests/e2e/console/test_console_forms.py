@@ -147,6 +147,7 @@ def test_details_keep_a_colleagues_change_and_ask_before_they_replace_one(browse
     assert read_own(stack, "fridge-1")["site"] == "south"
 
 
+@pytest.mark.extended
 def test_details_refuse_crossed_limits_and_warn_of_a_typo_and_of_an_inherited_unit(browser, stack):
     register(stack.directory, {"fridge-2": {"temperature.high": "5"}})
     stack.console._devices.invalidate()
@@ -163,6 +164,7 @@ def test_details_refuse_crossed_limits_and_warn_of_a_typo_and_of_an_inherited_un
     browser.until(f"{get_field('temperature.unit')} === '°C'")
 
 
+@pytest.mark.extended
 def test_details_show_the_saved_values_and_a_new_label_at_once(browser, stack, gate):
     open_details(browser, stack, "fridge-3")
     fill(browser, {"owner": "Ben", "temperature.kind": "state", "labelName": "Floor"})
@@ -199,6 +201,7 @@ def test_save_after_a_lost_answer_makes_no_second_dashboard(browser, stack, gate
     assert list_dashboards(stack, "Cold store") == [("Cold store", 2)]
 
 
+@pytest.mark.extended
 def test_duplicate_and_save_as_a_panel_can_be_repeated_after_a_lost_answer(browser, stack, gate):
     identifier = create(stack, name="Bakery")
     browser.open(f"{stack.url}/dashboards.html", width=LAPTOP[0], height=LAPTOP[1])
@@ -223,6 +226,7 @@ def test_duplicate_and_save_as_a_panel_can_be_repeated_after_a_lost_answer(brows
     assert list_dashboards(stack, "Bakery") == [("Bakery", 1), ("Bakery (copy)", 0)]
 
 
+@pytest.mark.extended
 def test_open_panel_form_offers_readings_that_arrive_later(browser, stack):
     open_editor(browser, stack, create(stack, value_panel("a")))
     click(browser, "#add")
@@ -231,6 +235,7 @@ def test_open_panel_form_offers_readings_that_arrive_later(browser, stack):
     wait_for_text(browser, ".chips", "humidity")
 
 
+@pytest.mark.extended
 def test_panels_of_default_sizes_fill_their_rows_and_gauges_stand_side_by_side(browser, stack):
     browser.open(f"{stack.url}/dashboard.html", width=LAPTOP[0], height=LAPTOP[1])
     browser.until("document.activeElement.id === 'name'")
@@ -245,6 +250,7 @@ def test_panels_of_default_sizes_fill_their_rows_and_gauges_stand_side_by_side(b
     assert browser.errors == []
 
 
+@pytest.mark.extended
 def test_value_that_becomes_a_map_gets_the_size_of_one_and_other_edits_keep_sizes(browser, stack):
     open_editor(browser, stack, create(stack, value_panel("a", width=5), value_panel("b")))
     for title, kind in (("a", "Value"), ("b", "Map")):
@@ -257,6 +263,7 @@ def test_value_that_becomes_a_map_gets_the_size_of_one_and_other_edits_keep_size
     assert [(panel["kind"], panel["width"], panel["height"]) for panel in panels] == [("value", 5, 1), ("map", 12, 4)]
 
 
+@pytest.mark.extended
 def test_edit_keeps_the_time_range_and_saves_it_unless_it_has_fixed_dates(browser, stack):
     identifier = create(stack, {"kind": "chart", "readings": ["temperature"]})
     open_dashboard(browser, stack, f"{identifier}&last=3600")

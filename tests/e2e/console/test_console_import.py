@@ -116,6 +116,7 @@ def test_import_stores_the_device_that_its_field_shows_once_and_counts_the_unrea
     until(lambda: page.read_values("cold-2").count(1204.5) == 41, what="the rows")
 
 
+@pytest.mark.extended
 def test_answers_have_local_samples_and_can_be_changed_and_the_last_reading_stays(page: ImportPage) -> None:
     page.upload("days.csv", "date,a,b\n03/04/2026,1.5,2\n04/04/2026,1.7,3\n")
     assert "2026-04-03 00:00:00 CEST" in page.wait_for("3 April 2026")
@@ -133,6 +134,7 @@ def test_answers_have_local_samples_and_can_be_changed_and_the_last_reading_stay
     assert page.browser.value(selects) == "left out,reading"
 
 
+@pytest.mark.extended
 def test_file_that_begins_in_autumns_second_hour_asks(page: ImportPage) -> None:
     page.upload("night.csv", "time,level\n2025-10-26 02:00,1\n2025-10-26 02:30,2\n2025-10-26 03:00,3\n")
     assert "02:00:00 CEST" in page.wait_for("occurred twice in Europe/Berlin")

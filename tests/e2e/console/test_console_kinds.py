@@ -60,6 +60,7 @@ def test_editor_offers_the_width_of_a_counters_bars(browser, stack):
     assert document["panels"][-1]["every"] == "month"
 
 
+@pytest.mark.extended
 def test_kind_chosen_on_the_page_of_a_device_changes_its_chart(browser, stack):
     browser.open(f"{stack.url}/device.html?id=press&{SPAN}", width=LAPTOP[0], height=LAPTOP[1])
     wait_for_text(browser, ".state-history", "RUN")
@@ -74,6 +75,7 @@ def test_kind_chosen_on_the_page_of_a_device_changes_its_chart(browser, stack):
     assert kinds == ["counter", "", "state", "state"]
 
 
+@pytest.mark.extended
 def test_guess_is_marked_for_all_and_ends_when_an_editor_declares_the_meter(browser, stack):
     totals = [500, 503, 506, 509, 4, 7, 10, 13, 16, 19, 22]
     write_points(stack.directory, "pump", "water", [(START_S + 3600 * at, value) for at, value in enumerate(totals)])

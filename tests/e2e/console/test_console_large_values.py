@@ -79,6 +79,7 @@ def click(browser: Browser, selector: str) -> None:
     browser.value(f"document.querySelector({selector!r}).click()")
 
 
+@pytest.mark.extended
 def test_device_page_shows_the_newest_value_of_each_column(browser: Browser, stack: FakeStack, tmp_path: Path) -> None:
     for size in (PHONE, DESK):
         browser.open(f"{stack.url}/device.html?id=gate", **size)
@@ -107,6 +108,7 @@ def test_query_shows_pictures_and_plots_an_array(browser: Browser, stack: FakeSt
     browser.picture(tmp_path / "plot.png")
 
 
+@pytest.mark.extended
 def test_thumbnail_keeps_its_height_on_a_screen_of_double_density(browser: Browser, stack: FakeStack) -> None:
     browser.open(f"{stack.url}/ask.html?sql={quote('SELECT photo FROM events ORDER BY ts')}", **DESK)
     browser.until("document.querySelector('#ask .main') !== null")
@@ -118,6 +120,7 @@ def test_thumbnail_keeps_its_height_on_a_screen_of_double_density(browser: Brows
     assert browser.value(f"{thumbnail}.clientHeight") == 48
 
 
+@pytest.mark.extended
 def test_plot_stays_in_place_when_the_page_behind_it_begins_to_scroll(browser: Browser, stack: FakeStack) -> None:
     open_query(browser, stack, "SELECT spectrum FROM events ORDER BY ts")
     browser.until("document.querySelector('#main').textContent.includes('readings_text')")
@@ -141,6 +144,7 @@ def test_other_bytes_are_downloaded_unchanged_and_never_shown(
     assert browser.value("document.querySelector('#answer tbody :is(svg, canvas)')") is None
 
 
+@pytest.mark.extended
 def test_query_says_how_many_values_were_too_much_to_load(
     browser: Browser, stack: FakeStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -101,7 +101,7 @@ def list_clipped_texts(browser):
     return await_value(browser, f"{frames}.then(findClippedTexts)")
 
 
-@pytest.mark.parametrize("size", extended_except([PHONE, LAPTOP, WALL], PHONE, WALL))
+@pytest.mark.parametrize("size", extended_except([PHONE, LAPTOP, WALL], PHONE))
 def test_no_text_is_clipped(browser, stack, board, size):
     clipped = {page: list_clipped_texts(browser) for page in visit_pages(browser, stack, board, size, "light")}
     assert {page: texts for page, texts in clipped.items() if texts} == {}
@@ -117,7 +117,8 @@ def list_violations(browser):
 
 
 @pytest.mark.parametrize(
-    ("size", "theme"), [(LAPTOP, "light"), pytest.param(LAPTOP, "dark", marks=pytest.mark.extended), (PHONE, "dark")]
+    ("size", "theme"),
+    [(LAPTOP, "light"), *(pytest.param(size, "dark", marks=pytest.mark.extended) for size in (LAPTOP, PHONE))],
 )
 def test_pages_and_dialogs_pass_the_checks_of_axe_core(browser, stack, board, size, theme):
     requires("node-modules")

@@ -46,6 +46,7 @@ def stack(tmp_path):
         yield fake_stack
 
 
+@pytest.mark.extended
 def test_new_map_fills_its_row_and_the_tours_fill_the_map(browser, stack, tmp_path):
     identifier = create(stack, {"kind": "alarms", "width": 12, "height": 1}, name="Deliveries")
     open_editor(browser, stack, identifier)

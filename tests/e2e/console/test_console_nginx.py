@@ -151,6 +151,7 @@ def test_remote_lake_streams_results_and_errors_below_a_sub_path(tmp_path: Path)
                 remote.query("SELECT 1")
 
 
+@pytest.mark.extended
 def test_user_signs_in_over_https_saves_a_change_and_signs_out(browser: Browser, tmp_path: Path) -> None:
     requires("nginx")
     write_points(tmp_path, "pump", "pressure", [(time.time(), 1.8)])

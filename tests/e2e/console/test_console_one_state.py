@@ -66,6 +66,7 @@ def test_device_whose_last_will_has_arrived_is_offline_on_every_page(browser, st
     wait_for_text(browser, "#stale", "relay is offline")
 
 
+@pytest.mark.extended
 def test_heading_of_the_overview_counts_an_offline_device_beside_other_problems(browser, stack):
     stack.devices[0] = stack.device("fridge-1", problem="function weigh: OSError")
     stack.devices[2] = stack.device("relay", offline_at=time.time())
@@ -77,6 +78,7 @@ def test_heading_of_the_overview_counts_an_offline_device_beside_other_problems(
     assert list_texts(browser, "#well") == ["2 problems need attention"]
 
 
+@pytest.mark.extended
 def test_heading_of_the_overview_says_that_there_are_more_problems_than_it_lists(browser, stack):
     stack.devices = [stack.device(f"relay-{number}", offline_at=time.time()) for number in range(15)]
     stack.devices.append(stack.device("fridge-1", problem="function weigh: OSError"))
@@ -87,6 +89,7 @@ def test_heading_of_the_overview_says_that_there_are_more_problems_than_it_lists
     assert list_texts(browser, "#well") == [f"At least {len(list_texts(browser, '#needs li'))} problems need attention"]
 
 
+@pytest.mark.extended
 def test_list_has_what_selectors_controls_and_problems_name(browser, stack):
     register(stack.directory, {"fridge-2": {"site": "north"}, "relay": {"site": "north"}})
     problem = {"control": "valve", "device": "oak-well", "cause": "unconfirmed", "text": "has a problem: no answer"}
@@ -198,6 +201,7 @@ def test_jobs_page_has_one_notice_and_a_failing_state_for_a_file_a_step_a_table_
     }  # fmt: skip
 
 
+@pytest.mark.extended
 def test_rollback_is_not_offered_twice_and_a_refusal_asks_for_the_revision(browser, stack, monkeypatch):
     controller = install_fake_controller(monkeypatch)
     weather = controller.list_deployments()[-1]
@@ -213,6 +217,7 @@ def test_rollback_is_not_offered_twice_and_a_refusal_asks_for_the_revision(brows
     browser.until("$('[aria-label=weather]') && !$('[aria-label=\"Roll back weather\"]')")
 
 
+@pytest.mark.extended
 def test_wall_with_a_failing_panel_is_not_live(browser, stack):
     failing = {"kind": "sql", "title": "Broken", "sql": "SELECT name::INTEGER FROM readings"}
     open_dashboard(browser, stack, create(stack, value_panel("a"), failing) + "&wall", WALL)

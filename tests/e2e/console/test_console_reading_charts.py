@@ -12,6 +12,7 @@ from lake.tables.aggregate import partials_from
 from tests.e2e.console.plant import build_points, register
 from tests.e2e.console.test_console_dashboards import LAPTOP, PHONE, choose, create, list_texts, open_dashboard
 from tests.e2e.console.test_console_states import wait_for_text
+from tests.support.cases import extended_except
 from tests.support.fakes.fake_stack import FakeStack
 from tests.support.wait import until
 
@@ -108,7 +109,7 @@ def wait_for_readout(browser, share, expected, *, is_finger=False):
     assert (box["left"] >= 0, box["top"] >= 0, box["right"] <= width, box["bottom"] <= height) == (True,) * 4
 
 
-@pytest.mark.parametrize("size", [LAPTOP, PHONE])
+@pytest.mark.parametrize("size", extended_except([LAPTOP, PHONE], LAPTOP))
 def test_pointer_and_finger_get_the_values_of_one_day_with_its_date(browser, stack, size):
     open_charts(browser, stack, ["plug-01", "heater"], f"{WEEK}&interval=86400&show=max", size)
     wait_for_readout(browser, 2.8 / 7, "3 Mar 2026 heater 5,003 W plug-01 123 W", is_finger=size == PHONE)
@@ -135,6 +136,7 @@ def test_twelve_bars_have_twelve_colours_and_the_legend_isolates_one(browser, st
     assert browser.errors == []
 
 
+@pytest.mark.extended
 def test_single_day_is_drawn_across_the_chart_and_an_isolated_line_fills_the_axis(browser, stack):
     open_charts(browser, stack, ["plug-01", "plug-12"], f"from={START_S}&to={START_S + DAY_S}&interval=86400&show=max")
     assert browser.value("findMarks('main', 'line-2', [0.1, 0.5, 0.9])") == [True] * 3
@@ -144,6 +146,7 @@ def test_single_day_is_drawn_across_the_chart_and_an_isolated_line_fills_the_axi
     browser.until("Math.max(...$('canvas').labels.map(({ text }) => Number(text.replace(',', '')) || 0)) < 300")
 
 
+@pytest.mark.extended
 def test_week_of_days_starts_at_midnight_and_the_running_day_is_marked(browser, stack):
     stack.console.timezone = choose_noon_zone()
     open_charts(browser, stack, ["roof"], f"last={7 * DAY_S}&interval=86400&show=max", name="sun")
@@ -153,6 +156,7 @@ def test_week_of_days_starts_at_midnight_and_the_running_day_is_marked(browser, 
     wait_for_text(browser, "#lines", "Striped: the day is still running.")
 
 
+@pytest.mark.extended
 def test_bar_of_a_day_that_the_range_cuts_is_striped(browser, stack):
     panel = {"kind": "chart", "readings": ["energy"], "device": "plug-01", "width": 12}
     open_dashboard(browser, stack, f"{create(stack, panel)}&from={START_S + DAY_S // 2}&to={START_S + 6 * DAY_S}")
@@ -162,6 +166,7 @@ def test_bar_of_a_day_that_the_range_cuts_is_striped(browser, stack):
     wait_for_readout(browser, 0.04, "1 Mar 2026, 12:00 to 00:00 (only a part of the day) plug-01 12")
 
 
+@pytest.mark.extended
 def test_current_values_say_so_only_beside_a_range_that_has_ended(browser, stack):
     panels = [{"kind": kind, "reading": "sun"} for kind in ("value", "gauge", "state")]
     dashboard = create(stack, *panels)
@@ -172,6 +177,7 @@ def test_current_values_say_so_only_beside_a_range_that_has_ended(browser, stack
         assert len(marked) == count
 
 
+@pytest.mark.extended
 def test_total_of_a_reading_that_is_no_counter_says_so_and_has_no_number(browser, stack):
     panels = [{"kind": "total", "title": name, "reading": name, "device": "plug-01"} for name in ("power", "energy")]
     open_dashboard(browser, stack, f"{create(stack, *panels)}&from={START_S}&to={START_S + DAY_S}")
@@ -181,6 +187,7 @@ def test_total_of_a_reading_that_is_no_counter_says_so_and_has_no_number(browser
     assert "counter" not in browser.value("$('[aria-label=energy]').innerText")
 
 
+@pytest.mark.extended
 def test_map_names_all_vans_at_a_depot_ignores_wild_fixes_and_follows_after_a_tap(browser, stack):
     open_dashboard(browser, stack, create(stack, {"kind": "map", "devices": "van-*"}), PHONE)
     browser.until("$('.leaflet-tooltip') !== null")

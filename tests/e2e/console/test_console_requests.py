@@ -17,6 +17,7 @@ from edgewater.status.status_file import StatusFile
 from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.access.auth import Authenticator
 from lake.commits import open_commits
+from tests.support.cases import extended_except
 from tests.support.data.landed_lake import landed_lake
 from tests.support.fakes.fake_stack import FakeStack
 from tests.support.services.browser import wait_for_download
@@ -75,7 +76,7 @@ def shows(text):
     return f"document.querySelector('main')?.innerText.includes({text!r})"
 
 
-@pytest.mark.parametrize("page", PAGES)
+@pytest.mark.parametrize("page", extended_except(PAGES, "", "device"))
 def test_page_shows_that_it_is_loading_and_then_that_its_requests_failed(browser, stack, gate, page):
     gate.held = gate.failing = ("/api/",)
     open_page(browser, stack, page)
@@ -174,6 +175,7 @@ def test_pages_and_chart_axes_use_the_configured_zone_and_otherwise_that_of_the_
         browser.until(f"$('canvas')?.labels?.[0]?.text.startsWith('{time}')")
 
 
+@pytest.mark.extended
 def test_sql_page_inserts_names_folds_internal_tables_and_downloads_the_shown_result(browser, stack, gate, tmp_path):
     browser.ask("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
     open_page(browser, stack, "ask")

@@ -156,6 +156,7 @@ def test_editing_on_a_phone_keeps_the_source_and_drops_the_keys_that_no_longer_a
     assert [saved["panels"][0].get(key) for key in ("stream", "adds_up", "every")] == ["costs", None, None]
 
 
+@pytest.mark.extended
 def test_editor_offers_the_names_of_a_table_that_mixes_readings(browser, stack):
     write_points(stack.directory, "oakfield-pump", "heat", [(parse_time("2025-04-02 12:00"), 7)])
     with open_commits(stack.directory / "lake") as commits:
@@ -175,6 +176,7 @@ def test_editor_offers_the_names_of_a_table_that_mixes_readings(browser, stack):
     assert save(browser, stack)["panels"][0]["name"] == "heat"
 
 
+@pytest.mark.extended
 def test_means_missing_rows_and_alarms_do_not_pass_for_something_else(browser, stack):
     since = datetime.fromtimestamp(time.time(), UTC)
     alarm = {"alarm": 1, "rule": "overload", "severity": "critical", "text": "[critical] too much", "state": "raised"}
@@ -197,6 +199,7 @@ def test_means_missing_rows_and_alarms_do_not_pass_for_something_else(browser, s
     assert 0 < browser.value(painted_share) < 0.25
 
 
+@pytest.mark.extended
 def test_wall_display_of_today_starts_again_at_midnight_in_the_zone_of_the_site(browser, stack, monkeypatch):
     for limit in ("PAUSE_MIN_S", "PAUSE_MAX_S"):
         monkeypatch.setattr(pacing, limit, 3600.0)  # No panel is due during the test.
@@ -209,6 +212,7 @@ def test_wall_display_of_today_starts_again_at_midnight_in_the_zone_of_the_site(
     assert list_totals(browser) == [0.5, 1]
 
 
+@pytest.mark.extended
 def test_failing_job_marks_only_the_panels_that_read_its_results(browser, stack, monkeypatch):
     table = {"table": "costs", "job": "energy", "job_id": "energy", "kind": "stored", "problem": "no tariff"}
     table |= {"refresh": "", "queries_see": "", "notes": ""}
@@ -230,6 +234,7 @@ def test_failing_job_marks_only_the_panels_that_read_its_results(browser, stack,
     wait_for_text(browser, "#freshness", "Live")
 
 
+@pytest.mark.extended
 def test_add_button_can_be_reached_below_a_long_query(browser, stack):
     query = "SELECT 0" + ",\n1" * 40
     for width, height in (LAPTOP, (1280, 500), PHONE):

@@ -179,6 +179,7 @@ def test_query_with_parameters_follows_the_pickers_into_its_download_and_becomes
     wait_for_text(browser, "#board td", "5")
 
 
+@pytest.mark.extended
 def test_cells_are_exact_distinct_and_short_and_a_commented_query_is_sorted(browser, stack):
     cells = "123456789.125::DOUBLE, NULL, '', TIMESTAMP '2026-12-01 09:00:00.123456'"
     run_link(browser, stack, f"SELECT range, {cells} FROM range(3); -- it's fine", PHONE)
@@ -202,6 +203,7 @@ def test_meters_get_a_line_each_and_categories_get_bars(browser, stack):
     assert list_texts(browser, "#answer .bars .digits") == ["12", "16"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("zone", "times", "label"),
     [
@@ -218,6 +220,7 @@ def test_time_without_a_zone_is_drawn_as_written_in_the_zone_of_the_browser(brow
         browser.ask("Emulation.setTimezoneOverride", timezoneId="")
 
 
+@pytest.mark.extended
 def test_misspelt_table_gets_a_hint_with_the_views(browser, stack):
     run_link(browser, stack, "FROM wdie")
     (error,) = list_texts(browser, "#answer .notice")

@@ -59,6 +59,7 @@ def test_pages_show_the_next_step_when_no_device_has_sent_anything(browser: Brow
                 shown(browser, f"{stack.url}/{page}.html", selector, "No device has sent anything yet", size, theme)
 
 
+@pytest.mark.extended
 def test_empty_overview_lists_unread_topics_which_become_a_note_with_the_first_device(
     browser: Browser, tmp_path: Path
 ) -> None:
@@ -111,6 +112,7 @@ def test_overview_reports_health_a_silent_device_a_full_disk_and_a_lost_connecti
         browser.open("about:blank", width=390, height=844)  # else it goes on asking during the next test
 
 
+@pytest.mark.extended
 def test_devices_page_says_that_an_old_list_is_not_live_until_it_is_rebuilt(browser, tmp_path, monkeypatch):
     _many(tmp_path, ["cellar"])
     search = DeviceListCache.search
@@ -122,6 +124,7 @@ def test_devices_page_says_that_an_old_list_is_not_live_until_it_is_rebuilt(brow
         browser.open("about:blank", width=390, height=844)  # The page would keep polling during the next test.
 
 
+@pytest.mark.extended
 def test_jobs_page_shows_the_plan_lag_and_problem_of_each_table_as_text(browser: Browser, tmp_path: Path) -> None:
     _many(tmp_path, ["cellar"])
     job = Job("plant")
@@ -242,6 +245,7 @@ def test_deployments_page_asks_before_a_rollback_and_explains_failed_requests(
         browser.until("!$('.failures')")
 
 
+@pytest.mark.extended
 def test_deployments_page_keeps_its_state_and_the_reason_if_a_click_finds_the_controller_gone(
     browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -262,6 +266,7 @@ def test_deployments_page_keeps_its_state_and_the_reason_if_a_click_finds_the_co
         browser.until("!$('.failures')")
 
 
+@pytest.mark.extended
 def test_deployments_page_shows_every_active_rollout_and_whom_a_complete_one_has_missed(
     browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -111,6 +111,7 @@ def test_customer_sorts_the_warm_deliveries_to_the_top_and_sees_them_marked(brow
     assert (list_violations(browser), browser.errors) == ([], [])
 
 
+@pytest.mark.extended
 def test_operators_link_shows_a_customer_the_rows_beyond_limits_first(browser, stack, tmp_path, monkeypatch):
     panels = [{"kind": "sql", "sql": "SELECT 1", "show": "number"}, TABLE | {"title": "Stops"}]
     document = {"version": 9, "name": "Deliveries", "shared": True, "last_s": 30 * 86_400, "panels": panels}
@@ -140,6 +141,7 @@ def test_operators_link_shows_a_customer_the_rows_beyond_limits_first(browser, s
     assert browser.errors == []
 
 
+@pytest.mark.extended
 def test_two_equal_tables_keep_their_own_orders(browser, stack):
     document = {"version": 9, "name": "Deliveries", "last_s": 30 * 86_400, "panels": [TABLE | {"width": 6}] * 2}
     identifier = call(stack, "do/save-dashboard", {"dashboard": document})["id"]

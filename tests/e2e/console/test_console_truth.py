@@ -25,7 +25,6 @@ from tests.e2e.console.test_console_dashboards import (
     value_panel,
 )
 from tests.e2e.console.test_console_states import click, wait_for_text
-from tests.support.cases import extended_except
 from tests.support.fakes.fake_controller import install_fake_controller
 from tests.support.fakes.fake_stack import FakeStack
 from tests.support.wait import DEADLINE_S
@@ -86,6 +85,7 @@ def test_wall_is_live_only_while_services_and_its_own_devices_are_current(browse
     browser.until("$('#freshness').textContent === 'Live' && $('#stale').hidden")
 
 
+@pytest.mark.extended
 def test_old_value_shows_its_age_on_every_page_and_a_backlog_explains_it(browser, stack):
     write_points(stack.directory, "barn", "temperature", [(time.time() - 3 * 3600 - age, 7.5) for age in (60, 0)])
     stack.devices = [stack.device(name, backlog_batches=500, reported_at=time.time()) for name in ("barn", "oven")]
@@ -99,6 +99,7 @@ def test_old_value_shows_its_age_on_every_page_and_a_backlog_explains_it(browser
         wait_for_text(browser, selector, "3 h old")
 
 
+@pytest.mark.extended
 def test_small_values_keep_their_digits_and_none_seems_to_be_on_its_limit(browser, stack):
     write_points(stack.directory, "oven", "temperature", [(time.time(), 220.004)])
     register(stack.directory, {"oven": {"temperature.high": "220"}})
@@ -107,6 +108,7 @@ def test_small_values_keep_their_digits_and_none_seems_to_be_on_its_limit(browse
     assert list_texts(browser, "td, .figure") == ["1,013.2", "0.45", "0.0001", "1,000,000,000", "220.004"]
 
 
+@pytest.mark.extended
 def test_pages_keep_a_latitude_and_show_the_name_that_an_id_encodes(browser, stack):
     device, label = "xn--m0a4erai5c", "Кухня (xn--m0a4erai5c)"
     write_points(stack.directory, device, "lat", [(time.time() - 1, 48.137154)])
@@ -127,6 +129,7 @@ def test_pages_keep_a_latitude_and_show_the_name_that_an_id_encodes(browser, sta
         wait_for_text(browser, selector, "48.137154")
 
 
+@pytest.mark.extended
 def test_slow_panel_holds_up_no_other_panel_and_no_other_window(browser, stack, monkeypatch):
     release, read_sql = Event(), panels._PanelReader._read_sql
 
@@ -175,7 +178,8 @@ def test_night_shift_is_picked_in_the_configured_zone_and_steps_lead_to_other_da
     assert (start.hour, start.minute, start.date() + timedelta(days=2) in days) == (0, 0, True)
 
 
-@pytest.mark.parametrize("zone", extended_except(["America/New_York", "Asia/Kolkata"], "America/New_York"))
+@pytest.mark.extended
+@pytest.mark.parametrize("zone", ["America/New_York", "Asia/Kolkata"])
 def test_day_in_a_chart_has_the_readings_from_midnight_to_midnight_of_the_zone(browser, stack, monkeypatch, zone):
     monkeypatch.setattr(stack.console, "timezone", zone)
     midnight_s = datetime(2026, 3, 9, tzinfo=ZoneInfo(zone)).timestamp()
@@ -250,6 +254,7 @@ def test_overview_names_alarms_and_dashboards_and_the_device_page_draws_limit_an
     wait_for_text(browser, "main .line:has(.mark.bad)", "open alarm: hot")
 
 
+@pytest.mark.extended
 def test_overview_is_not_well_with_a_value_out_of_limits_and_a_column_has_its_unit_and_limit(browser, stack):
     now = datetime.now(UTC)
     row = {"device": "oven", "ts": now, "received_at": now, "unset_clock": None, "rms": 4.5}
@@ -265,6 +270,7 @@ def test_overview_is_not_well_with_a_value_out_of_limits_and_a_column_has_its_un
     assert browser.errors == []
 
 
+@pytest.mark.extended
 def test_sql_result_is_sorted_beyond_its_first_rows_and_saved_as_a_panel(browser, stack):
     identifier = create(stack, value_panel("a"))
     open_page(browser, stack, "ask.html?sql=SELECT range AS n FROM range(1000);")
@@ -283,6 +289,7 @@ def test_sql_result_is_sorted_beyond_its_first_rows_and_saved_as_a_panel(browser
     assert list_texts(browser, "#board h2") == ["a", "Query"]
 
 
+@pytest.mark.extended
 def test_complete_rollout_fills_its_bar_although_some_devices_accept_no_deployments(browser, stack, monkeypatch):
     deployment = install_fake_controller(monkeypatch).list_deployments.return_value[0]
     deployment.states.clear()
@@ -292,12 +299,14 @@ def test_complete_rollout_fills_its_bar_although_some_devices_accept_no_deployme
     assert browser.value("$('.states .well').offsetWidth / $('.states').offsetWidth") == 1
 
 
+@pytest.mark.extended
 def test_chart_without_values_has_a_whole_label_at_its_left_edge(browser, stack):
     open_page(browser, stack, f"charts.html?d=oven&r=temperature&from={START_S}&to={START_S + 3600}")
     browser.until("$('canvas')?.labels?.length > 0")
     assert browser.value("findClippedTexts()") == []
 
 
+@pytest.mark.extended
 def test_chart_on_a_phone_has_whole_axis_labels_for_tiny_and_huge_values(browser, stack):
     for device, low in (("tiny", 0.0001), ("huge", 1e9)):
         write_points(stack.directory, device, "temperature", [(time.time() - 60, low), (time.time(), low * 1.5)])

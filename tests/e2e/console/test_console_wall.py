@@ -81,6 +81,7 @@ def test_state_has_its_default_or_chosen_colour_on_every_device_panel_and_page(b
     assert colours >= {("RUN", GREEN), ("FAULT", RED), ("PURGE", BROWN)}
 
 
+@pytest.mark.extended
 def test_wall_display_drops_legends_before_it_hides_a_machine(browser, stack):
     filler = {"kind": "alarms", "width": 12, "height": 4}
     open_dashboard(browser, stack, f"{create(stack, STATES, TIMELINES, filler)}&{SPAN}&wall", WALL)
@@ -92,6 +93,7 @@ def test_wall_display_drops_legends_before_it_hides_a_machine(browser, stack):
     assert browser.value("findClippedTexts()") == []
 
 
+@pytest.mark.extended
 def test_totals_of_an_ended_range_have_one_size_and_no_age_and_bars_have_a_scale(browser, stack):
     singles = [TOTAL | {"device": device} for device in ("p0", "p3", "p5")]
     open_dashboard(browser, stack, f"{create(stack, *singles, TOTAL | {'width': 6}, BARS)}&{SPAN}")
@@ -106,6 +108,7 @@ def test_totals_of_an_ended_range_have_one_size_and_no_age_and_bars_have_a_scale
     assert shares == pytest.approx([0.42, 0.83], abs=0.01)
 
 
+@pytest.mark.extended
 def test_panels_of_a_jobs_table_show_the_date_of_their_last_row(browser, stack):
     open_dashboard(browser, stack, f"{create(stack, *COSTS)}&{SPAN}")
     browser.until("document.querySelectorAll('.date').length === 5")
@@ -116,6 +119,7 @@ def test_panels_of_a_jobs_table_show_the_date_of_their_last_row(browser, stack):
     assert list_texts(browser, ".content .age, .old") == []
 
 
+@pytest.mark.extended
 def test_charts_page_shows_and_offers_devices_by_name(browser, stack):
     browser.open(f"{stack.url}/charts.html?d=p0&r=energy&{SPAN}", width=LAPTOP[0], height=LAPTOP[1])
     wait_for_text(browser, ".line a", "Press")

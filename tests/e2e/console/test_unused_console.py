@@ -96,6 +96,7 @@ def test_unused_console_waits_again_and_answers_the_next_client_without_a_restar
     assert (supervisor.check(), console.read_status().port) == ([], console.port)
 
 
+@pytest.mark.extended
 def test_console_that_has_crashed_frees_its_memory_too(supervisor):
     console = Console(supervisor)
     console.service.process.kill()
@@ -115,6 +116,7 @@ def test_console_stays_while_a_connection_is_open(supervisor):
     console.wait_until_freed()
 
 
+@pytest.mark.extended
 def test_console_keeps_an_uploaded_file_for_its_page(supervisor):
     console = Console(supervisor)
     upload = console.upload()
@@ -133,6 +135,7 @@ def test_console_stays_until_an_import_that_nobody_watches_has_ended(supervisor,
     console.wait_until_freed()
 
 
+@pytest.mark.extended
 def test_console_keeps_the_snapshot_of_a_client_that_is_not_connected(supervisor, tmp_path):
     write_points(tmp_path, "tank", "level", [(1_700_000_000, 1.0)])
     console = Console(supervisor)
@@ -149,6 +152,7 @@ def count_connections(port):
     return sum(fields[1].endswith(f":{port:04X}") and fields[3] == "01" for fields in sockets)
 
 
+@pytest.mark.extended
 def test_console_on_the_network_frees_its_memory_and_serves_tls_again(supervisor, tmp_path):
     write_points(tmp_path, "tank", "level", [(1_700_000_000, 1.0)])
     set_password(tmp_path, "anna", PASSWORD)
@@ -160,6 +164,7 @@ def test_console_on_the_network_frees_its_memory_and_serves_tls_again(supervisor
         assert remote.query("SELECT value FROM readings").arrow()["value"].to_pylist() == [1.0]
 
 
+@pytest.mark.extended
 def test_audit_finds_the_tls_of_a_console_that_is_slow_to_wake(supervisor, tmp_path, monkeypatch):
     set_password(tmp_path, "anna", PASSWORD)
     console = Console(supervisor, EVERYWHERE)

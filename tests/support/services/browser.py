@@ -58,14 +58,17 @@ def wait_for_download(folder: Path, pattern: str) -> Path:
 
 
 class Browser:
-    """A browser with one open page. `errors` holds the errors that the page has logged to its console."""
+    """A browser with one open page. `errors` holds the errors that the page has logged to its console.
 
-    def __init__(self, directory: Path) -> None:
+    `options` are further options for Chromium's command line.
+    """
+
+    def __init__(self, directory: Path, *options: str) -> None:
         program = chromium()
         assert program is not None, HOW_TO_INSTALL
         browser_input, self._write = os.pipe()
         self._read, browser_output = os.pipe()
-        command = [program, *_OPTIONS, f"--user-data-dir={directory / 'chromium'}", "about:blank"]
+        command = [program, *_OPTIONS, *options, f"--user-data-dir={directory / 'chromium'}", "about:blank"]
         # Chromium reads at descriptor 3 and writes at 4. Other shells know descriptors of one digit only.
         piped = ["bash", "-c", f'exec "$@" 3<&{browser_input} 4>&{browser_output}', "bash", *command]
         with (directory / "chromium.log").open("wb") as log:
