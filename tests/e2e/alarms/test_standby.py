@@ -73,6 +73,7 @@ def test_standby_takes_over_after_a_kill_and_each_message_comes_once(alarms: Ala
     assert alarms.list_notified() == ["pump-1", "pump-2"]
 
 
+@pytest.mark.extended
 def test_standby_keeps_its_last_valid_rules_for_the_takeover(tmp_path: Path) -> None:
     with alarm_services(tmp_path) as alarms:
         first = alarms.start("alarms-1", "running")

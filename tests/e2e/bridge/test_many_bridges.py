@@ -128,7 +128,7 @@ def sum_counter(bridges: list[Product], key: str) -> int:
     return sum((bridge.status() or {})[key] for bridge in bridges)
 
 
-@pytest.mark.parametrize("services", ["embedded", pytest.param("real", marks=pytest.mark.extended)], indirect=True)
+@pytest.mark.extended
 def test_bridges_get_whole_partitions_after_adding_as_many_as_status_advises(
     services: Services, tmp_path: Path
 ) -> None:
@@ -169,6 +169,7 @@ def test_released_bridge_shares_whole_partitions_and_is_upgraded_in_place(servic
         chain.check()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
 def test_bridges_get_shards_in_proportion_to_their_weights(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=20, options=(*OPTIONS, "--weight", "3")) as chain:

@@ -177,6 +177,7 @@ def test_new_owner_reports_a_lost_session_and_the_frozen_owner_returns_as_a_stan
     assert (status(first)["mqtt_connects"], status(second)["mqtt_connects"]) == (1, 1)
 
 
+@pytest.mark.extended
 def test_owner_without_the_log_keeps_its_mqtt_connection_and_refuses_http(site: Site) -> None:
     first = site.start("first", NUMBERS + HOOK)
     site.start("second", NUMBERS + HOOK)
@@ -265,6 +266,7 @@ def test_only_the_owner_reads_a_kafka_topic(site: Site) -> None:
         site.expect_each_value_once(second)
 
 
+@pytest.mark.extended
 def test_mappings_of_one_name_at_different_brokers_both_run(site: Site, tmp_path: Path) -> None:
     """Earlier releases ran both, as with one service for each site."""
     (tmp_path / "south").mkdir()
@@ -279,6 +281,7 @@ def test_mappings_of_one_name_at_different_brokers_both_run(site: Site, tmp_path
         until(lambda: "numbers for different sources" in site.show_status(), what="the note that neither is a standby")
 
 
+@pytest.mark.extended
 def test_http_mappings_of_one_name_with_other_tokens_and_definitions_both_accept(site: Site) -> None:
     north = site.start("north", HOOK)
     south = site.start("south", HOOK.replace("{0}", "south-{0}"), token=f"another-{TOKEN}")
@@ -287,6 +290,7 @@ def test_http_mappings_of_one_name_with_other_tokens_and_definitions_both_accept
     site.expect_each_value_once(south)
 
 
+@pytest.mark.extended
 def test_two_owners_of_one_mqtt_session_are_reported(site: Site) -> None:
     site.start("north", NUMBERS, "--site", "north")
     site.start("south", NUMBERS, "--site", "south")
