@@ -78,11 +78,27 @@ KINDS = {
 }
 
 
+CASES_IN_CI = {
+    "identity": [truncate],
+    "record after a checkpoint": [flip, truncate],
+    "newest checkpoint": [truncate],
+    "job state": [truncate],
+    "uncommitted rows": [truncate],
+    "readings": [flip, delete],
+    "minutes": [truncate],
+    "stored query": [truncate],
+    "step's results": [truncate],
+    "summary": [truncate],
+    "last Delta commit": [truncate],
+    "Delta checkpoint": [delete],
+}
+"""Each outcome and each way of repairing has a case."""
+
+
 def list_cases():
     for name, kind in KINDS.items():
         for damage, outcome in zip((flip, truncate, delete), kind.outcomes, strict=True):
-            is_in_ci = damage is truncate or name in ("readings", "record after a checkpoint", "Delta checkpoint")
-            marks = [] if is_in_ci else [pytest.mark.extended]
+            marks = [] if damage in CASES_IN_CI.get(name, []) else [pytest.mark.extended]
             yield pytest.param(kind, damage, outcome, id=f"{name}-{damage.__name__}", marks=marks)
 
 

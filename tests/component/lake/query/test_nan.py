@@ -26,7 +26,7 @@ from lake.snapshot import unwrap_snapshot
 from lake.staging.predicates import parse_predicate
 from lake.staging.row_deletion import plan_deletion
 from lake.tables import parquet_writer
-from tests.support.cases import as_extended
+from tests.support.cases import as_extended, extended_except
 from tests.support.faults.lake_keeper import run_maintenance
 
 _NAN, _INF = math.nan, math.inf
@@ -118,7 +118,7 @@ def plain() -> Iterator[duckdb.DuckDBPyConnection]:
         yield connection
 
 
-@pytest.mark.parametrize("place", ["directory", "store"])
+@pytest.mark.parametrize("place", extended_except(["directory", "store"], "store"))
 def test_results_equal_those_of_native_duckdb_tables(
     snapshot: lake.Snapshot, plain: duckdb.DuckDBPyConnection, place: str
 ) -> None:

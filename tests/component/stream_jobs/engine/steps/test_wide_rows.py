@@ -16,6 +16,7 @@ from stream_jobs.engine.steps import wide_rows
 from stream_jobs.engine.steps.protocol import StepDescription
 from stream_jobs.engine.steps.row_labels import HASH, KEY
 from stream_jobs.engine.steps.step_input import StepInput
+from tests.support.cases import extended_except
 from tests.support.data.keyed_steps import FIRST, StepHarness, Totals, catch_up
 
 
@@ -87,7 +88,7 @@ def test_new_late_and_committed_rows_and_idle_calls_need_no_pivot(
     assert not [sql for sql in input_queries if "pressure" in sql]
 
 
-@pytest.mark.parametrize("key", ["device", "mode"])
+@pytest.mark.parametrize("key", extended_except(["device", "mode"], "mode"))
 def test_results_equal_a_window_query_while_both_ways_to_read_alternate(
     harness: StepHarness, seed: int, key: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
