@@ -125,7 +125,7 @@ class MeasuredSite:
         return [pid for root in self.site.pids for pid in (root, *descendants(root))]
 
     def _count_messages(self) -> float:
-        return self.site.acknowledged if isinstance(self.site, EdgewaterSite) else math.nan
+        return self.site.sent if isinstance(self.site, EdgewaterSite) else math.nan
 
     def _watch_memory(self, seconds: float) -> float:
         """Wait for `seconds`, and return the largest of the memory samples in MB."""

@@ -56,7 +56,7 @@ def find_dashboard(port: int, name: str) -> str:
 
 
 class Sensors:
-    """One connection for each sensor. A message counts once the broker has acknowledged it."""
+    """One connection for each sensor. A sensor waits only for its own acknowledgement, before its next message."""
 
     def __init__(self, port: int) -> None:
         self.sent = 0
@@ -64,6 +64,7 @@ class Sensors:
         self._random = random.Random(1)
         self._due_s: float | None = None
         self._lock = threading.Lock()
+        self._unacknowledged: set[WireClient] = set()
 
         self._clients = [WireClient(port, _MQTT_3_1_1) for _ in range(SENSORS)]
         for number, client in enumerate(self._clients):
@@ -73,7 +74,11 @@ class Sensors:
         """Publish a temperature, in tenths of a degree, on the next connection."""
         payload = json.dumps({"temperature": tenths / 10}).encode()
         with self._lock:
-            self._clients[self.sent % SENSORS].publish(Message(f"sensors/{device}", payload, qos=1))
+            client = self._clients[self.sent % SENSORS]
+            if client in self._unacknowledged:
+                client.wait_for_puback()
+            client.send_publish(Message(f"sensors/{device}", payload, qos=1))
+            self._unacknowledged.add(client)
             self.sent += 1
             self.sum_of_tenths += tenths
 
@@ -84,9 +89,13 @@ class Sensors:
         return self._due_s - time.monotonic()
 
     def close(self) -> None:
-        """Close all connections."""
-        for client in self._clients:
-            client.close()
+        """Wait for the last acknowledgements, and close all connections."""
+        try:
+            while self._unacknowledged:
+                self._unacknowledged.pop().wait_for_puback()
+        finally:
+            for client in self._clients:
+                client.close()
 
 
 class Browser:

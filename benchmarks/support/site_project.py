@@ -180,8 +180,8 @@ class EdgewaterSite:
         return self._project.name_processes()
 
     @property
-    def acknowledged(self) -> int:
-        """The number of messages that the broker has acknowledged."""
+    def sent(self) -> int:
+        """The number of messages that the sensors have sent."""
         return self._sensors.sent
 
     @contextlib.contextmanager

@@ -73,25 +73,32 @@ class WireClient:
 
     def publish(self, message: Message, repeats: int = 0) -> int:
         """Publish, and return the reason code. With QoS 2, send both PUBLISH and PUBREL another `repeats` times."""
-        body = _with_length(message.topic.encode()) + (_PACKET_ID if message.qos else b"")
-        body += self._encode_properties(PacketTypes.PUBLISH, message.properties) + message.payload
-        flags = message.qos << 1 | message.retain
-        self._send(PacketTypes.PUBLISH, body, flags)
+        self.send_publish(message)
 
         if message.qos == 0:
             self.ping()
             return 0
         if message.qos == 1:
-            return int.from_bytes(self._expect_reply(PacketTypes.PUBACK)[:1])
+            return self.wait_for_puback()
 
         reason = int.from_bytes(self._expect_reply(PacketTypes.PUBREC)[:1])
         for _ in range(repeats):
-            self._send(PacketTypes.PUBLISH, body, flags | 0x08)
+            self.send_publish(message, dup=True)
             self._expect_reply(PacketTypes.PUBREC)
         for _ in range(1 + repeats):
             self._send(PacketTypes.PUBREL, _PACKET_ID, flags=2)
             self._expect_reply(PacketTypes.PUBCOMP)
         return reason
+
+    def send_publish(self, message: Message, *, dup: bool = False) -> None:
+        """Send a PUBLISH without waiting for an answer."""
+        body = _with_length(message.topic.encode()) + (_PACKET_ID if message.qos else b"")
+        body += self._encode_properties(PacketTypes.PUBLISH, message.properties) + message.payload
+        self._send(PacketTypes.PUBLISH, body, dup << 3 | message.qos << 1 | message.retain)
+
+    def wait_for_puback(self) -> int:
+        """Wait for the acknowledgement of a message with QoS 1, and return its reason code."""
+        return int.from_bytes(self._expect_reply(PacketTypes.PUBACK)[:1])
 
     def ping(self) -> None:
         """Wait until the broker has handled everything that this client has sent."""
