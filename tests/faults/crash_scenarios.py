@@ -32,7 +32,7 @@ COVERED_BY = {
     "bridge.move.": "tests/e2e/bridge/test_shards.py",
     "bridge.replace.": "tests/faults/test_bridge_points.py",
     "import.": "tests/e2e/imports/test_import.py",
-    "mqtt.journal.": "tests/faults/test_sensors.py",
+    "mqtt.": "tests/faults/test_sensors.py",
     "lake.abort.": "tests/faults/test_lake_maintenance_crashes.py",
     "lake.apply.after_columns": "tests/faults/test_lake_crashes.py",
     "lake.apply.before_columns": "tests/faults/test_lake_crashes.py",

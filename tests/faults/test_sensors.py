@@ -4,7 +4,9 @@ import contextlib
 import os
 import random
 import signal
+import time
 
+import paho.mqtt.client as paho
 import pytest
 
 import lake
@@ -17,7 +19,7 @@ from tests.support.processes import edgewater
 from tests.support.required import requires
 from tests.support.services.mqtt_client import MqttClient
 from tests.support.services.running_stack import RunningStack
-from tests.support.services.sensors import MAPPING, Sensors
+from tests.support.services.sensors import MAPPING, Sensor, Sensors
 from tests.support.wait import DEADLINE_S, until
 
 pytestmark = pytest.mark.timeout(420)
@@ -187,6 +189,26 @@ def test_message_is_stored_once_after_a_crash_around_each_write_of_the_outbox_an
 
         site.kill("mapping")
         sensors.assert_stored(site.directory)
+
+
+def test_message_that_waits_for_a_shared_sync_at_a_kill_is_resent_and_stored_once(tmp_path, monkeypatch):
+    armed = tmp_path / "crash-point"
+    monkeypatch.setenv("EDGEWATER_CRASH_POINT", f"@{armed}")
+    with run_site(tmp_path) as site, contextlib.closing(Sensor(site.port, "room", 1, paho.MQTTv311)) as sensor:
+        until(sensor.client.is_connected, what="the CONNACK")
+        time.sleep(1)  # Only a message that follows a pause waits.
+        pid = site.read("mqtt")["pid"]
+        armed.write_text("mqtt.wait.end.before")
+        sensor.publish()
+        until(lambda: not os.path.exists(f"/proc/{pid}"), what="the crash")
+        armed.unlink()
+
+        until(sensor.list_acknowledged, what="the PUBACK of the resent message")
+        sensor.publish()
+        until(site.rows, what="rows")
+        with lake.open(site.directory) as data_lake:
+            until(lambda: data_lake.query("FROM readings WHERE value = 1").dicts(), what="the last row")
+            assert len(data_lake.query("FROM readings").dicts()) == 2
 
 
 def test_replay_skips_an_erased_device_and_a_full_journal_is_reported_with_the_exact_loss(tmp_path):

@@ -30,6 +30,7 @@ class AcknowledgementQueue:
         self._stream = stream
         self._held: list[_Held] = []
         self._count = 0
+        self._sent_at_s = stream.now()
 
     def __len__(self) -> int:
         return self._count
@@ -39,9 +40,18 @@ class AcknowledgementQueue:
         """How many messages the next run may have. The one beyond the limit makes the client wait."""
         return max(1, PACKET_IDS + 1 - self._count)
 
+    @property
+    def pause_s(self) -> float:
+        """The time since the last acknowledgement left, or 0 while one is held."""
+        return 0.0 if self._held else self._stream.now() - self._sent_at_s
+
+    def restart_pause(self) -> None:
+        self._sent_at_s = self._stream.now()
+
     def send_after(self, packets: Sequence[bytes], syncs: Sequence[asyncio.Future[None]]) -> None:
         """Send the packets once these syncs are done, and all earlier packets have left."""
         if not syncs and not self._held:
+            self.restart_pause()
             self._stream.send(b"".join(packets))
             return
 
@@ -67,6 +77,7 @@ class AcknowledgementQueue:
     def _on_synced(self, _sync: asyncio.Future[None]) -> None:
         was_full = self._count > PACKET_IDS
         if ready := self._take_ready():
+            self.restart_pause()
             self._stream.send_last(b"".join(ready))
         if was_full and self._count <= PACKET_IDS:
             self._stream.resume()

@@ -41,11 +41,13 @@ from .retained_file import save_retained, take_retained
 from .router import Router
 from .service_queues import ServiceQueue, choose_queue_type, find_mapping_name
 from .settings import MqttSettings
+from .shared_wait import SharedWait
 from .stored_session import StoredSession
 from .subscriber_queues import Subscriber, SubscriberQueue
 from .tls_listener import TlsListener
 from .unread_topics import UnreadTopics
 from .wire.fields import Reason
+from .wire.incoming import Message
 
 _log = logging.getLogger(__name__)
 _CHECK_INTERVAL_S = 1.0
@@ -82,10 +84,11 @@ class EmbeddedBroker:
         self._login_tasks: set[asyncio.Task[None]] = set()
         self._refused = self._cut_off = self._sent_to_closed = 0
 
+        self.shared_wait = SharedWait()
         self.mappings: MappingSessions | None = None
         if session_source is not None:
             self.mappings = MappingSessions(
-                session_source, settings, self.router, self.refusals, self._dismiss_second_readers
+                session_source, settings, self.router, self.shared_wait, self.refusals, self._dismiss_second_readers
             )
 
         self._base_access = access
@@ -202,14 +205,15 @@ class EmbeddedBroker:
         if self.mappings is not None:
             self.mappings.write()
 
-    def sync_journals(self, topics: Iterable[str]) -> list[asyncio.Future[None]]:
-        """Request a sync of each journal that keeps one of these topics."""
+    def sync_journals(self, messages: Iterable[Message]) -> list[asyncio.Future[None]]:
+        """Request a sync of each journal that keeps one of these messages."""
         find_matches = self.router.subscriptions.find_matches
         syncs: dict[Subscriber, asyncio.Future[None]] = {}
-        for topic in topics:
+        for message in messages:
+            topic = message.topic
             for subscriber, _, _ in find_matches(topic):
                 if subscriber not in syncs and isinstance(subscriber, StoredSession) and subscriber.may_delay(topic):
-                    syncs[subscriber] = subscriber.maintenance.request_sync()
+                    syncs[subscriber] = subscriber.request_sync()
         return list(syncs.values())
 
     # Admitting clients

@@ -2,8 +2,9 @@
 
 Guarantees: PUBACK and PUBREC leave only after every service's queue or journal has the message, and with
 `sync_before_ack` only after the journals' syncs. A QoS 2 message is delivered once, however often it is repeated before
-its PUBREL. An invalid packet closes only its own connection. How the bytes are divided into reads, and so into runs,
-changes neither the messages' order nor the one at which a publisher must wait.
+its PUBREL, and so is a sensor's recent QoS 1 message that it resends with DUP. An invalid packet closes only its own
+connection. How the bytes are divided into reads, and so into runs, changes neither the messages' order nor the one at
+which a publisher must wait.
 
 Limits: a client must send a CONNECT of at most _CONNECT_BYTES_MAX within _CONNECT_TIMEOUT_S.
 """
@@ -22,9 +23,11 @@ from stream_jobs.ingest.mqtt_client.packets import split_run
 from .acknowledgement_queue import AcknowledgementQueue
 from .bridge_repetitions import WithheldMessages, is_mosquitto_bridge, is_repetition
 from .packet_stream import PacketStream
+from .recent_messages import RecentMessages
 from .refused_clients import RefusalKind
 from .router import Router
 from .settings import MqttSettings
+from .shared_wait import SharedWait, choose_wait_s
 from .stored_session import StoredSession
 from .subscriber_queues import Subscriber
 from .unread_topics import UnreadTopics
@@ -61,6 +64,7 @@ class Broker(Protocol):
     settings: MqttSettings
     awaits_syncs: bool
     router: Router
+    shared_wait: SharedWait
     unread_topics: UnreadTopics
     read_buffer: memoryview
 
@@ -77,7 +81,7 @@ class Broker(Protocol):
 
     def write_journals(self) -> None: ...
 
-    def sync_journals(self, topics: Iterable[str]) -> list[asyncio.Future[None]]: ...
+    def sync_journals(self, messages: Iterable[Message]) -> list[asyncio.Future[None]]: ...
 
 
 class ClientConnection(PacketStream):
@@ -101,6 +105,7 @@ class ClientConnection(PacketStream):
         self._has_received = False
         self._published_at_us = 0
         self._unreleased_ids: set[int] = set()
+        self._recent = RecentMessages()
         self._unpublished: list[Message] = []
         """The rest of the run in which the client had to wait."""
         self._has_invalid_packet = False
@@ -140,11 +145,15 @@ class ClientConnection(PacketStream):
         self.send(
             outgoing.encode_connack(self.client, self.client_id, self.packet_bytes_max, has_stored_session=is_stored)
         )
+        if self.held_acknowledgements is not None:
+            self.held_acknowledgements.restart_pause()
 
     def close(self, code: Reason | None = None) -> None:
         """End the connection and publish its will. The client is sent `code` if its version of MQTT allows that."""
         if self.is_closed:
             return
+        if self.session is not None and self.session.is_third_party:
+            self._broker.shared_wait.end()  # A sensor that leaves without its acknowledgement may never resend.
         if code is not None:
             encode = outgoing.encode_refusal if self.session is None else outgoing.encode_disconnect
             self.send(encode(self.client, code))
@@ -216,6 +225,8 @@ class ClientConnection(PacketStream):
             if packet_ids:
                 session.on_pubacks(packet_ids)
             return end
+        if data[position] & incoming.DUP_FLAG:
+            return position  # It may have been delivered already, so it goes alone.
 
         run, end = split_run(
             data, position, _RUN_MESSAGES_MAX, version_5=self.client.is_version_5, bytes_max=self.packet_bytes_max
@@ -248,8 +259,7 @@ class ClientConnection(PacketStream):
             case Subscribe():
                 self._subscribe(session, packet)
             case Unsubscribe():
-                codes = [self._router.unsubscribe(session, topic_filter) for topic_filter in packet.filters]
-                self.send(outgoing.encode_unsuback(self.client, packet.packet_id, codes))
+                self._unsubscribe(session, packet)
             case Ping():
                 self.send(outgoing.PINGRESP)
             case Disconnect():
@@ -260,6 +270,13 @@ class ClientConnection(PacketStream):
     def _publish(self, session: Subscriber, messages: list[Message]) -> None:
         """Deliver and acknowledge a run. What has to wait for a subscriber or a sync is kept for `on_resumed()`."""
         while messages and not self.is_waiting:
+            if self.held_acknowledgements:
+                self._broker.shared_wait.end()  # The client has a second message in flight.
+            if self._is_delivered(messages[0]):
+                self._acknowledge_again(messages[0])
+                messages = messages[1:]
+                continue
+
             if (full_subscriber := self._router.find_full_subscriber(messages[0].topic, session)) is not None:
                 self.wait()
                 full_subscriber.call_when_free(self.resume)
@@ -268,24 +285,30 @@ class ClientConnection(PacketStream):
             run = self._deliver_start(session, messages)
             if session.is_third_party:
                 self._broker.unread_topics.record(run, self)
-            self._acknowledge(run)
+            self._acknowledge(session, run)
             messages = messages[len(run) :]
         self._unpublished = messages
+
+    def _is_delivered(self, message: Message) -> bool:
+        """Return True if the client only repeats a message of this connection."""
+        if message.qos == 2:
+            return message.packet_id in self._unreleased_ids
+        return message.has_dup_flag and message in self._recent
 
     def _deliver_start(self, session: Subscriber, messages: list[Message]) -> list[Message]:
         """Deliver the first message, with as many others as may follow it at once. Return those."""
         first = messages[0]
-        if first.qos == 2 and first.packet_id in self._unreleased_ids:
-            return [first]
-
         if first.retain and is_mosquitto_bridge(self.client):
             run = [first]  # Whether the next one is a repetition may depend on this one.
             self._publish_from_bridge(session, first)
         else:
-            if self.held_acknowledgements is not None:
-                messages = messages[: self.held_acknowledgements.room]
+            if (held := self.held_acknowledgements) is not None:
+                if len(messages) == 1 and session.is_third_party:
+                    first.wait_s = choose_wait_s(held.pause_s)
+                messages = messages[: held.room]
             run = messages[: self._router.count_publishable(messages)]
             self._router.publish_run(run, session)
+            first.wait_s = 0.0  # A retained message is offered again later.
 
         if first.qos == 2 and not first.is_denied:  # Such a message always comes alone.
             self._unreleased_ids.add(first.packet_id)
@@ -311,10 +334,10 @@ class ClientConnection(PacketStream):
             self._withheld.add(message)
         message.skips_mappings = False  # A mapping that subscribes later needs it as the retained message.
 
-    def _acknowledge(self, run: list[Message]) -> None:
+    def _acknowledge(self, session: Subscriber, run: list[Message]) -> None:
         kind = outgoing.PUBREC if run[0].qos == 2 else outgoing.PUBACK
         packets = []
-        accepted_topics = []
+        accepted = []
         for message in run:
             if not message.qos:
                 continue
@@ -322,14 +345,24 @@ class ClientConnection(PacketStream):
                 packets.append(encode_acknowledgement(self.client, kind, message.packet_id, Reason.NOT_AUTHORIZED))
             else:
                 packets.append(encode_acknowledgement(self.client, kind, message.packet_id))
-                accepted_topics.append(message.topic)
+                accepted.append(message)
 
         if not packets:
             return
+        if session.is_third_party:  # The bridge recognizes what agents repeat.
+            self._recent.add(accepted)
+        self._send_after_sync(packets, accepted)
+
+    def _acknowledge_again(self, message: Message) -> None:
+        """Acknowledge a repeated message. It needs no sync, because this packet leaves after the first one."""
+        kind = outgoing.PUBREC if message.qos == 2 else outgoing.PUBACK
+        self._send_after_sync([encode_acknowledgement(self.client, kind, message.packet_id)], [])
+
+    def _send_after_sync(self, packets: list[bytes], messages: list[Message]) -> None:
         if self.held_acknowledgements is None:
             self.send(b"".join(packets))
         else:
-            self.held_acknowledgements.send_after(packets, self._broker.sync_journals(accepted_topics))
+            self.held_acknowledgements.send_after(packets, self._broker.sync_journals(messages))
 
     def _subscribe(self, session: Subscriber, request: Subscribe) -> None:
         if isinstance(session, StoredSession):
@@ -350,3 +383,12 @@ class ClientConnection(PacketStream):
         self.send(outgoing.encode_suback(self.client, request.packet_id, codes))
         for subscription in with_retained:
             self._router.send_retained(session, subscription)
+
+    def _unsubscribe(self, session: Subscriber, request: Unsubscribe) -> None:
+        if isinstance(session, StoredSession):
+            # A removed mapping leaves once it has the UNSUBACK, so it gets the waiting messages first.
+            self._broker.shared_wait.end()
+            session.send_queued()
+
+        codes = [self._router.unsubscribe(session, topic_filter) for topic_filter in request.filters]
+        self.send(outgoing.encode_unsuback(self.client, request.packet_id, codes))

@@ -29,6 +29,7 @@ from .denied_publishes import DenialTracker
 from .journal import Journal
 from .router import Router
 from .settings import MqttSettings
+from .shared_wait import SharedWait
 from .stored_session import StoredSession
 from .wire.fields import Reason
 from .wire.incoming import Connect
@@ -53,12 +54,14 @@ class MappingSessions:
         source: SessionSource,
         settings: MqttSettings,
         router: Router,
+        shared_wait: SharedWait,
         denials: DenialTracker,
         on_change: Callable[[], None],
     ) -> None:
         self._source = source
         self._settings = settings
         self._router = router
+        self._shared_wait = shared_wait
         self._denials = denials
         self._on_change = on_change
         self.sessions: dict[str, StoredSession] = {}
@@ -79,7 +82,7 @@ class MappingSessions:
     def _open_session(self, name: str) -> StoredSession:
         if name not in self.sessions:
             journal = Journal(self._get_path(name), preallocates=self._settings.sync_before_ack)
-            self.sessions[name] = StoredSession(journal, self._settings, self._router)
+            self.sessions[name] = StoredSession(journal, self._settings, self._router, self._shared_wait)
         return self.sessions[name]
 
     def is_mapping(self, client: Connect) -> bool:
@@ -134,7 +137,8 @@ class MappingSessions:
             session.tick()
 
     async def wait_until_idle(self) -> None:
-        """Wait for the syncs and compactions that have been requested."""
+        """Journal the waiting messages, and wait for the syncs and compactions that have been requested."""
+        self._shared_wait.end()
         for session in list(self.sessions.values()):
             await session.maintenance.wait_until_idle()
 
@@ -166,6 +170,7 @@ class MappingSessions:
                 return
 
     def _remove(self, name: str) -> None:
+        self._shared_wait.end()
         session = self.sessions.pop(name)
         if session.connection is not None:
             session.connection.close(Reason.ADMINISTRATIVE_ACTION)

@@ -1,7 +1,7 @@
 """Route published messages to their subscribers, as far as the ACL allows.
 
 All levels of QoS, both versions of MQTT and wills take the same path, in runs of messages from one sender. A single
-message is a run of one. No run waits here: it is in the queues and journals when `publish_run()` returns, and so before
+message is a run of one. No run waits here: it is in the queues and sessions when `publish_run()` returns, and so before
 its sync can be requested. A denied message is dropped and reported.
 
 A function that is only called, such as a valve, still subscribes to a topic, which nobody publishes to. Refusing that

@@ -2,7 +2,8 @@
 
 Guarantees: a message stays in the journal until the mapping acknowledges it. It is sent with its time of arrival, and
 always with the same packet id and message id, by which a mapping recognizes a repetition. Messages with QoS 0 take the
-journal only when the mapping is away or behind.
+journal only when the mapping is away or behind. A message that waits to share a sync is neither written nor sent, so a
+sensor that resends it after a crash doubles nothing. No message overtakes it.
 
 Limits: once the journal is half full, publishers wait, but only for a mapping that makes progress. A full journal drops
 the new messages that do not fit in its reserve, and that is reported for LOSS_REPORT_S.
@@ -35,6 +36,7 @@ from .journal_maintenance import JournalMaintenance
 from .journal_reserve import JournalReserve
 from .router import Router
 from .settings import MqttSettings
+from .shared_wait import SharedWait
 from .subscriber_queues import PACKET_IDS, UNLIMITED, Offer, OutputStream, Subscriber, get_service_window
 from .wire.fields import Reason
 from .wire.incoming import Message, Subscription
@@ -53,7 +55,7 @@ def _get_packet_id(number: int) -> int:
 
 
 class StoredSession(Subscriber):
-    def __init__(self, journal: Journal, settings: MqttSettings, router: Router) -> None:
+    def __init__(self, journal: Journal, settings: MqttSettings, router: Router, shared_wait: SharedWait) -> None:
         super().__init__(None, settings, time.monotonic)
         self.journal = journal
         self.maintenance = JournalMaintenance(journal)
@@ -61,6 +63,10 @@ class StoredSession(Subscriber):
         self.needed_at_s = self._now()
         """When the settings last had this mapping."""
         self._router = router
+        self._shared_wait = shared_wait
+        self._waiting: list[Offer] = []
+        self._waiting_bytes = 0
+        self._sync_after_wait: asyncio.Future[None] | None = None
         self._reserve = JournalReserve(settings.journal_bytes_max, journal.records)
         self._dropped_topics = TopicCounter()
         self._in_flight_max = get_service_window(settings)
@@ -102,14 +108,14 @@ class StoredSession(Subscriber):
 
     @property
     def is_full(self) -> bool:
-        is_half_full = 2 * self.journal.size >= self._settings.journal_bytes_max
+        is_half_full = 2 * self.queued_bytes >= self._settings.journal_bytes_max
         return is_half_full and self.connection is not None and not self.is_stalled
 
     def count_room(self, message_size: int) -> int:
         if self.connection is None:
             return UNLIMITED
 
-        free_bytes = self._settings.journal_bytes_max / 2 - self.journal.size
+        free_bytes = self._settings.journal_bytes_max / 2 - self.queued_bytes
         if free_bytes <= 0:
             return 0 if self.is_full else UNLIMITED
         # The size of a message counts the characters of its topic.
@@ -117,12 +123,58 @@ class StoredSession(Subscriber):
 
     @property
     def queued_bytes(self) -> int:
-        return self.journal.size
+        return self.journal.size + self._waiting_bytes
 
     def may_delay(self, topic: str) -> bool:
         return not topic.startswith("edgewater/")
 
     def offer_run(self, offers: Sequence[Offer]) -> None:
+        first, _ = offers[0]
+        if first.wait_s and self._try_wait(offers[0]):  # Such a message always comes alone.
+            return
+
+        if self._waiting and any(self.may_delay(message.topic) for message, _ in offers):
+            self._shared_wait.end()
+        self._take_run(offers)
+
+    def _try_wait(self, offer: Offer) -> bool:
+        """Keep a message until the shared wait ends. Return False if it is to be taken now."""
+        message, _ = offer
+        # A message with QoS 0 needs no sync, and waits only to keep its place.
+        if not self.may_delay(message.topic) or not (message.qos or self._waiting):
+            return False
+
+        size = measure_record(message)
+        if 2 * (self.queued_bytes + size) >= self._settings.journal_bytes_max:
+            message.wait_s = 0.0  # It must not wait for another journal either, once this one has it.
+            self._shared_wait.end()
+            return False
+
+        self._waiting.append(offer)
+        self._waiting_bytes += size
+        self._shared_wait.join(message.wait_s, self._on_wait_ended)
+        return True
+
+    def _on_wait_ended(self) -> None:
+        offers, self._waiting = self._waiting, []
+        self._waiting_bytes = 0
+        self._take_run(offers)
+
+        if (synced := self._sync_after_wait) is not None:
+            self._sync_after_wait = None
+            self.maintenance.request_sync().add_done_callback(lambda _: synced.set_result(None))
+
+    def request_sync(self) -> asyncio.Future[None]:
+        """Return a future that is done once the present messages are durable, including those that wait."""
+        if not self._waiting:
+            return self.maintenance.request_sync()
+
+        if self._sync_after_wait is None:
+            self._sync_after_wait = asyncio.get_running_loop().create_future()
+        return self._sync_after_wait
+
+    def _take_run(self, offers: Sequence[Offer]) -> None:
+        """Append the messages to the journal, or send those that do not need it."""
         journal = self.journal
         bytes_max = self._settings.journal_bytes_max
         was_empty = not journal.records

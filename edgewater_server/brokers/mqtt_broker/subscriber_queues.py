@@ -57,7 +57,7 @@ class Subscriber(ABC):
         self.user = user
         self.sent = 0
         self.is_third_party = False
-        """Whether the client is none of Edgewater's services and agents. Only the list of unread topics uses this."""
+        """Whether the client is none of Edgewater's services and agents."""
         self._settings = settings
         self._now = now
         self._progress_at_s = now()

@@ -39,16 +39,22 @@ class FakeSocket(asyncio.Transport):
         super().__init__()
         self.received = b""
         self._is_closed = False
+        self._broker = broker
         self._connection = ClientConnection(broker, credentials or Credentials(is_open_port=True))
         self._connection.connection_made(self)
 
-    async def send(self, data, chunk_bytes=65536):
-        """Pass bytes to the broker, and let it answer."""
+    def feed(self, data, chunk_bytes=65536):
+        """Pass bytes to the broker."""
         for start in range(0, len(data), chunk_bytes):
             chunk = data[start : start + chunk_bytes]
             if not self._is_closed:
                 self._connection.get_buffer(-1)[: len(chunk)] = chunk
                 self._connection.buffer_updated(len(chunk))
+
+    async def send(self, data, chunk_bytes=65536):
+        """Pass bytes to the broker, and let it answer. No message waits, however slow the test has been so far."""
+        self.feed(data, chunk_bytes)
+        self._broker.shared_wait.end()
         for _ in range(3):
             await asyncio.sleep(0)
 

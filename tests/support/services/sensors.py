@@ -36,6 +36,10 @@ class Sensor:
         message = self.client.publish(f"sensors/{self.name}/count", str(len(self._sent)), self._qos)
         self._sent.append((message.mid, sent_at_us))
 
+    def close(self):
+        self.client.disconnect()
+        self.client.loop_stop()
+
     def list_acknowledged(self):
         """Return the times between which each acknowledged number has reached the broker."""
         return {
@@ -65,8 +69,7 @@ class Sensors:
         self._stopping.set()
         self._thread.join()
         for sensor in self.sensors:
-            sensor.client.disconnect()
-            sensor.client.loop_stop()
+            sensor.close()
 
     def _publish(self):
         for _ in range(_MESSAGES_MAX):

@@ -14,6 +14,7 @@ from .properties import Property, read_properties
 # The first byte of each packet. Only PUBLISH has variable flags in it.
 CONNECT = 0x10
 _PUBLISH = 0x30
+DUP_FLAG = 0x08
 PUBACK = 0x40
 _PUBREL = 0x62
 _SUBSCRIBE = 0x82
@@ -31,7 +32,7 @@ _NO_PROPERTIES = b"\x00"
 
 
 class Message(msgspec.Struct, gc=False):
-    """A published message or a will. `properties` are forwarded as they are. The broker sets the last six."""
+    """A published message or a will. `properties` are forwarded as they are. The broker sets the last seven."""
 
     topic: str
     payload: bytes
@@ -40,6 +41,7 @@ class Message(msgspec.Struct, gc=False):
     packet_id: int = 0
     properties: bytes = b""
     expiry_s: int | None = None
+    has_dup_flag: bool = False
     arrived_s: float = 0.0
     """The monotonic time of arrival, from which the expiry counts."""
     arrived_us: int = 0
@@ -52,6 +54,8 @@ class Message(msgspec.Struct, gc=False):
     """Whether the message was retained before the broker's restart."""
     is_denied: bool = False
     """Whether its sender may not publish it."""
+    wait_s: float = 0.0
+    """While the message is being published, how long it may wait for others that share its sync."""
 
     @property
     def size(self) -> int:
@@ -213,9 +217,9 @@ def parse_packet(first_byte: int, body: bytes, client: Connect) -> Packet:
         return Puback(packet_id) if first_byte == PUBACK else Pubrel(packet_id)
 
     # Clients that were written for MQTT 3.1 set the DUP flag when they repeat these two.
-    if first_byte & ~0x08 == _SUBSCRIBE:
+    if first_byte & ~DUP_FLAG == _SUBSCRIBE:
         return _parse_subscribe(packet, client)
-    if first_byte & ~0x08 == _UNSUBSCRIBE:
+    if first_byte & ~DUP_FLAG == _UNSUBSCRIBE:
         return _parse_unsubscribe(packet, client)
 
     if first_byte == _PINGREQ:
@@ -228,7 +232,7 @@ def parse_packet(first_byte: int, body: bytes, client: Connect) -> Packet:
 
 def _parse_publish(first_byte: int, packet: FieldReader, client: Connect) -> Message:
     qos = _check_qos(first_byte >> 1 & 0x03)
-    message = Message(packet.read_topic(), b"", qos, bool(first_byte & 0x01))
+    message = Message(packet.read_topic(), b"", qos, bool(first_byte & 0x01), has_dup_flag=bool(first_byte & DUP_FLAG))
     if qos:
         message.packet_id = packet.read_packet_id()
     if client.is_version_5:
