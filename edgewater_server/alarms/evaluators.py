@@ -14,7 +14,7 @@ from edgewater_server.alarms.definition.config_types import DeviceDetails, RuleK
 from edgewater_server.alarms.delivery.outbox import NotificationOutbox
 from edgewater_server.alarms.queries.query_rules import QueryEvaluator
 from edgewater_server.alarms.queries.query_runner import QueryRunner
-from edgewater_server.alarms.silence.ingest_status import IngestStatus, allow_for_workers
+from edgewater_server.alarms.silence.ingest_status import IngestStatus, allow_for_unseen_rows
 from edgewater_server.alarms.silence.no_data_rules import NoDataEvaluator
 from edgewater_server.alarms.silence.silent_buses import is_bus_alarm
 from edgewater_server.alarms.silence.silent_readings import SilentReadingEvaluator
@@ -98,7 +98,7 @@ class RuleEvaluators:
 
         silences = self._no_data.evaluate(document, self._rules.alarms.values(), details, self._expected)
         sightings = self._no_data.sightings
-        written_until = allow_for_workers(document, committed_until)
+        written_until = allow_for_unseen_rows(document, committed_until)
         silences += self._silent_readings.evaluate(snapshot, written_until, sightings, details)
         tracker.set_devices(itertools.chain(self._expected, sightings.devices if sightings else ()))
         tracker.update_kind(RuleKind.NO_DATA, silences, now)

@@ -46,6 +46,8 @@ class RecordIntake:
             if verdict is taken:
                 if not arrived.is_set():
                     self._schedule.on_first_record()
+                if record.held_s:
+                    self._schedule.on_held_record(record.held_s)
                 if buffer.pending_bytes >= self._transaction_bytes_max:
                     self._schedule.make_due()
                 if pending_seeks:

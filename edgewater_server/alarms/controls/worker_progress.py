@@ -13,11 +13,14 @@ class WorkerProgress:
     def __init__(self, now_s: float) -> None:
         self.up_to_date_s = now_s
         """The latest time whose rows are known to be stored, or else the start of the service."""
+        self.hold_s = 0.0
+        """For how long mappings may hold rows. `up_to_date_s` covers only those that the log had."""
         self._sampled_s = now_s
         self._ends: dict[int, float] = {}
 
     def note_status(self, document: IngestStatus, now_s: float) -> None:
         """Advance once the workers have reached the log's earlier ends. Busy ones never reach the present ends."""
+        self.hold_s = document.get("hold_s", 0.0)
         offsets: dict[int, float] = {}
         ends: dict[int, float] = {}
         for number, partition in document["partitions"].items():

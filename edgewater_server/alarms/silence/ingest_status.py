@@ -51,6 +51,8 @@ class IngestStatus(TypedDict):
     """On a cluster, how long ago the workers reported `partitions`."""
     workers_age_s: NotRequired[float]
     """How long ago the default job's slowest worker reported. It is infinite while a partition has no worker."""
+    hold_s: NotRequired[float]
+    """For how long mappings may hold rows before the log has them, and so before `partitions` show them."""
     mqtt_connects: NotRequired[int]
     """How often `bridges`, except for those in `reporting_outages`, have connected to their brokers."""
 
@@ -80,6 +82,7 @@ def read_ingest_status(directory: Path, needs_devices: bool) -> IngestStatus:
         "problems": list_all_problems(stack, report, with_devices=needs_devices),
     }
     status["workers_age_s"] = _measure_workers_age_s(report, status["partitions"].keys())
+    status["hold_s"] = max((service.hold_s for service in stack.select(MappingStatus).values()), default=0.0)
     status = _adapt_to_bridges(_adapt_to_hosts(_adapt_to_cluster(status, stack), stack), stack)
 
     needed = {bridge["name"] for bridge in status["bridges"]}
@@ -190,12 +193,12 @@ def _adapt_to_hosts(status: IngestStatus, stack: StackObservation) -> IngestStat
     return status | {"partitions": partitions, "devices": devices}
 
 
-def allow_for_workers(document: IngestStatus, committed_until: datetime | None) -> datetime | None:
-    """Move `committed_until` back by the age of the workers' reports, since a worker that hangs reports no lag."""
+def allow_for_unseen_rows(document: IngestStatus, committed_until: datetime | None) -> datetime | None:
+    """Move `committed_until` back for the rows that show as no lag: those that are held, or whose worker hangs."""
     age_s = document.get("workers_age_s", 0.0)
     if committed_until is None or age_s == math.inf:
         return None
-    return committed_until - timedelta(seconds=age_s)
+    return committed_until - timedelta(seconds=age_s + document.get("hold_s", 0.0))
 
 
 def find_services_lacking_a_link(document: IngestStatus) -> set[str]:

@@ -16,7 +16,7 @@ from edgewater_server.alarms.definition.controls import Control
 from lake.commits import Commits
 from lake.devices.reading_settings import list_setting_keys
 from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, read_registry
-from stream_jobs.worker.writing.threshold_watch import ReadingThresholds, name_column, write_thresholds
+from stream_jobs.threshold_watch import ReadingThresholds, name_column, write_thresholds
 
 _log = logging.getLogger("edgewater.alarms")
 

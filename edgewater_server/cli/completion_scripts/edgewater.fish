@@ -773,7 +773,7 @@ complete -c edgewater -n '_shtab_edgewater_using mapping run' -l run-dir -xka "(
 complete -c edgewater -n '_shtab_edgewater_using mapping run' -l name -x -d 'name of this process in the status; give each standby its own (default: mapping)'
 complete -c edgewater -n '_shtab_edgewater_using mapping run' -l site -x -d 'any name; services with the same one stand by for each other, and others are independent; empty: decide by brokers and tokens (default: empty)'
 complete -c edgewater -n '_shtab_edgewater_using mapping run' -l partitions -x -d 'number of partitions when the log'"'"'s topics are created; change it later with `edgewater shards` (default: 4)'
-complete -c edgewater -n '_shtab_edgewater_using mapping run' -l flush-interval-s -x -d 'how long rows are collected into one batch (default: 0.5)'
+complete -c edgewater -n '_shtab_edgewater_using mapping run' -l flush-interval-s -x -d 'how long rows are collected into one batch; 0: 0.5, and up to 2 with low traffic from the broker of `up` (default: 0.0)'
 complete -c edgewater -n '_shtab_edgewater_using mapping run' -l batch-rows-max -x -d 'number of rows after which a batch is full (default: 5000)'
 complete -c edgewater -n '_shtab_edgewater_using mapping run' -l payload-bytes-max -x -d 'maximum size of a payload, or of a line of line protocol over HTTP; a larger one becomes a dead letter (default: 500KiB)'
 complete -c edgewater -n '_shtab_edgewater_using mapping run' -l in-flight-bytes-max -x -d 'maximum bytes not yet durable in the log; at the limit, backpressure is applied to the MQTT brokers (default: 16MiB)'

@@ -1955,7 +1955,7 @@ _shtab_edgewater_mapping_run_options=(
   "--name[name of this process in the status\; give each standby its own (default\: mapping)]:name:"
   "--site[any name\; services with the same one stand by for each other, and others are independent\; empty\: decide by brokers and tokens (default\: empty)]:site:"
   "--partitions[number of partitions when the log\'s topics are created\; change it later with \`edgewater shards\` (default\: 4)]:partitions:"
-  "--flush-interval-s[how long rows are collected into one batch (default\: 0.5)]:flush_interval_s:"
+  "--flush-interval-s[how long rows are collected into one batch\; 0\: 0.5, and up to 2 with low traffic from the broker of \`up\` (default\: 0.0)]:flush_interval_s:"
   "--batch-rows-max[number of rows after which a batch is full (default\: 5000)]:batch_rows_max:"
   "--payload-bytes-max[maximum size of a payload, or of a line of line protocol over HTTP\; a larger one becomes a dead letter (default\: 500KiB)]:payload_bytes_max:"
   "--in-flight-bytes-max[maximum bytes not yet durable in the log\; at the limit, backpressure is applied to the MQTT brokers (default\: 16MiB)]:in_flight_bytes_max:"

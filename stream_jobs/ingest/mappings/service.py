@@ -4,8 +4,9 @@ A mapping is a set of rules that turns such messages into rows. "Session" here m
 session" is something else: a numbered series of batches in the log (see `writing/collector.py`).
 
 A single thread runs an event loop, which reaches MQTT, Kafka and HTTP through the interface in `source.py`. Rows are
-collected until a source wants a flush, and appended as batches. Saved mappings replace the running ones without a
-restart; see `reloader.py` and `sources.py`. If several services have a mapping, only its owner runs it; see `standby/`.
+collected until a source wants a flush, and appended as batches. A quiet site flushes less often; see
+`writing/quiet_rhythm.py`. Saved mappings replace the running ones without a restart; see `reloader.py` and
+`sources.py`. If several services have a mapping, only its owner runs it; see `standby/`.
 
 Guarantees: at least once. A message is acknowledged to its broker once the log has its rows (acks=all). `kill -9` loses
 nothing that the broker's session holds: unacknowledged messages are redelivered and may be written twice. Messages
@@ -41,6 +42,7 @@ from stream_jobs.ingest.mappings.writing.append_queue import EncodedRecord, LogE
 from stream_jobs.ingest.mappings.writing.collector import BatchCollector, BatchNumbering
 from stream_jobs.ingest.mappings.writing.log_writer import MappingLogWriter
 from stream_jobs.ingest.mappings.writing.mapped_batch import MappedBatch
+from stream_jobs.ingest.mappings.writing.quiet_rhythm import QuietRhythm
 from stream_jobs.presence.tracker import PresenceTracker
 from stream_jobs.service_alerts import ServiceAlertLog
 from stream_jobs.shared_status.presence_files import PresenceFiles
@@ -92,6 +94,7 @@ class MappingService:
         self._numbers = BatchNumbering(settings.devices_max, lambda: secrets.randbits(32))
         self._log_writer = log_writer(settings, self._numbers, self._clock, self._on_durable, self._alert)
         self._collector = BatchCollector(settings.batch_rows_max, self._log_writer.sessions.name_for_device)
+        self._rhythm = QuietRhythm(settings, self._clock)
         journal = JournalAccess.from_environment()
         self._outbox = None if journal is None else self._open_outbox(journal.folder)
         self._enrollment_file = None if journal is None else EnrollmentFile(journal.folder)
@@ -102,6 +105,7 @@ class MappingService:
             alert=self._alert,
             record_alert=self._record_alert,
             collector=self._collector,
+            rhythm=self._rhythm,
             log_writer=self._log_writer,
             outbox=self._outbox,
             flush_journaled=self._flush_journaled,
@@ -299,10 +303,14 @@ class MappingService:
 
     def _flush(self) -> None:
         now_s = self._clock.monotonic_s()
+        held_s = self._rhythm.measure_held_s(now_s)
+        self._rhythm.on_flush(now_s)
         for source in self._sources:
             source.on_flush(now_s)
+
         self._sources.owner_file.save()
         for batch in self._collector.take_batches(everything=True):
+            batch.held_s = held_s
             self._log_writer.put(batch)
         if self._outbox is not None:
             self._outbox.save()

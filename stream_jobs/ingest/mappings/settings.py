@@ -15,6 +15,8 @@ from stream_jobs.ingest.mappings.decoding.payloads import PAYLOAD_BYTES_MAX
 from stream_jobs.kafka.connection import KafkaConnection
 
 NAME_DEFAULT = "mapping"
+_FLUSH_INTERVAL_S = 0.5
+_FLUSH_INTERVAL_MIN_S = 0.001
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,7 +51,12 @@ class MappingSettings:
         minimum=1,
         maximum=1000,
     )
-    flush_interval_s: float = setting(0.5, help="how long rows are collected into one batch", minimum=0.001, maximum=60)
+    flush_interval_s: float = setting(
+        0.0,
+        help="how long rows are collected into one batch; 0: 0.5, and up to 2 with low traffic from the broker of `up`",
+        minimum=0,
+        maximum=60,
+    )
     batch_rows_max: int = setting(5000, help="number of rows after which a batch is full", minimum=1, maximum=60_000)
     payload_bytes_max: int = setting(
         PAYLOAD_BYTES_MAX,
@@ -99,6 +106,11 @@ class MappingSettings:
         16 * MIB, help="maximum size of a request's body, also when it is unpacked", minimum=KIB, maximum=256 * MIB
     )
     kafka_client: KafkaConnection = shared_section(KafkaConnection(), inherited=("bootstrap_servers",))
+
+    @property
+    def ordinary_flush_interval_s(self) -> float:
+        """How long rows are collected, unless `QuietRhythm` holds them."""
+        return max(_FLUSH_INTERVAL_MIN_S, self.flush_interval_s or _FLUSH_INTERVAL_S)
 
     @property
     def log_connection(self) -> KafkaConnection:

@@ -23,6 +23,7 @@ from .subscription_record import SubscriptionRecord
 from .writing.append_queue import EncodedRecord
 from .writing.collector import BatchCollector
 from .writing.log_writer import MappingLogWriter
+from .writing.quiet_rhythm import QuietRhythm
 
 Turn = Callable[[dict[int, int]], None]
 """Decodes a bounded part of one input. It gets the events of `poll` by file descriptor."""
@@ -45,6 +46,7 @@ class SourceContext:
     record_alert: Callable[[str], None]
     """Like `alert`, for a problem that is logged already."""
     collector: BatchCollector
+    rhythm: QuietRhythm
     log_writer: MappingLogWriter
     outbox: Outbox | None
     flush_journaled: Callable[[], None]

@@ -18,6 +18,7 @@ from stream_jobs.kafka.connection import FRAME_BYTES, KafkaConnection
 from .connecting import BOOTSTRAP_TIMEOUT_MS, RECONNECT_BACKOFF_MAX_MS, as_connection, create_client
 from .kafka_python import KafkaProducer, kafka_errors, translate_error, translating_errors
 from .kafka_python_internals import (
+    Headers,
     KeyedValue,
     RunCallback,
     extend_open_batch,
@@ -41,7 +42,9 @@ class Producer(Protocol):
     @property
     def connections(self) -> int: ...
 
-    def append(self, topic: str, partition: int, key: bytes | None, value: bytes, done: AppendCallback) -> None: ...
+    def append(
+        self, topic: str, partition: int, key: bytes | None, value: bytes, done: AppendCallback, headers: Headers = ()
+    ) -> None: ...
 
     def append_run(self, topic: str, partition: int, records: Sequence[KeyedValue], done: RunCallback) -> None: ...
 
@@ -98,7 +101,13 @@ class LogProducer:
         return self._connections
 
     def append(
-        self, topic: str, partition: int, key: bytes | None, value: bytes | bytearray, done: AppendCallback
+        self,
+        topic: str,
+        partition: int,
+        key: bytes | None,
+        value: bytes | bytearray,
+        done: AppendCallback,
+        headers: Headers = (),
     ) -> None:
         """Queue one record, and call `done` with its result later.
 
@@ -108,8 +117,9 @@ class LogProducer:
         def report(_start: int, _end: int, offset: int, append_time_ms: int, error: Exception | None) -> None:
             done(offset, append_time_ms, error)
 
-        if not extend_open_batch(self._producer, (topic, partition), [(key, value)], 0, report, translate_error):
-            self._start_batch(topic, partition, key, value, done)
+        place = topic, partition
+        if not extend_open_batch(self._producer, place, [(key, value)], 0, report, translate_error, headers=[headers]):
+            self._start_batch(topic, partition, key, value, done, headers)
 
     def append_run(self, topic: str, partition: int, records: Sequence[KeyedValue], done: RunCallback) -> None:
         """Queue records in order, and call `done` later for ranges of them that cover each record once.
@@ -131,11 +141,17 @@ class LogProducer:
             start += 1
 
     def _start_batch(
-        self, topic: str, partition: int, key: bytes | None, value: bytes | bytearray, done: AppendCallback
+        self,
+        topic: str,
+        partition: int,
+        key: bytes | None,
+        value: bytes | bytearray,
+        done: AppendCallback,
+        headers: Headers = (),
     ) -> None:
         """Queue a record for which no batch is open. Raise as `append()` does."""
         try:
-            future = self._send(topic, partition, key, value)
+            future = self._send(topic, partition, key, value, headers)
         except (kafka_errors.KafkaError, OSError) as error:
             raise translate_error(error, f"appending to {topic}/{partition}") from error
 
@@ -154,10 +170,12 @@ class LogProducer:
             future = self._send(topic, partition, key, value)
             return int(future.get(self._delivery_timeout_s).offset)
 
-    def _send(self, topic: str, partition: int, key: bytes | None, value: bytes | bytearray) -> Any:
+    def _send(
+        self, topic: str, partition: int, key: bytes | None, value: bytes | bytearray, headers: Headers = ()
+    ) -> Any:
         """Pass a record to kafka-python, and return its future. Raise RetryError if the partition is unknown."""
         # The log sets the timestamp (LogAppendTime). Sending 0 reveals a response that lacks that timestamp.
-        send = partial(self._producer.send, topic, value=value, key=key, partition=partition, timestamp_ms=0)
+        send = partial(self._producer.send, topic, value, key, list(headers), partition, timestamp_ms=0)
         try:
             return send()
         except ValueError:

@@ -50,6 +50,7 @@ from stream_jobs.cluster.hosts import qualify_name
 from stream_jobs.group_lake import GroupLake, OtherLakeError
 from stream_jobs.kafka.client import get_consumer_group
 from stream_jobs.kafka.connection import KafkaConnection
+from stream_jobs.kafka.held_header import decode_held_s
 from stream_jobs.lake_probe import LakeProbe
 from stream_jobs.worker.settings import WorkerSettings
 
@@ -219,7 +220,13 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
                 if not self.flow_active or generation != self.app.consumer_generation_id:
                     break  # Another worker may own these partitions by now.
                 chunk = [
-                    ConsumedRecord(tp.partition, message.offset, message.timestamp, message.value or b"")
+                    ConsumedRecord(
+                        tp.partition,
+                        message.offset,
+                        message.timestamp,
+                        message.value or b"",
+                        decode_held_s(message.headers) if message.headers else 0.0,
+                    )
                     for message in records
                 ]
                 await self.taker.offer(*chunk)

@@ -31,6 +31,8 @@ class ConsumedRecord(msgspec.Struct, frozen=True, gc=False):
     offset: int
     append_time_ms: int
     value: bytes
+    held_s: float = 0.0
+    """For how long a mapping has held its oldest row before the append."""
 
 
 def estimate_memory_bytes(value: bytes) -> int:

@@ -2,21 +2,27 @@
 
 One is due every `commit_interval_s`, or as soon as `transaction_bytes_max` is buffered. While less than
 LOW_TRAFFIC_BYTES is buffered, micro-batches are further apart (see `WorkerSettings.micro_batch_intervals_s`). A reading
-that may start or end an alarm then waits at most half an interval (see `threshold_watch.py`).
+that may start or end an alarm then waits at most half an interval (see `stream_jobs/threshold_watch.py`).
+
+The time for which a mapping has held a record's rows counts as part of the wait, so the two waits do not add up. A
+quiet site's micro-batches thus follow its mapping's flushes.
 """
 
 import asyncio
 import contextlib
+import math
 
 from edgewater.system.clock import Clock
+from stream_jobs.threshold_watch import ThresholdWatch
 from stream_jobs.worker.consuming.record_buffer import RecordBuffer
 from stream_jobs.worker.settings import WorkerSettings
 
 from .open_transaction import LOW_TRAFFIC_BYTES
-from .threshold_watch import ThresholdWatch
 
 _TIMER_TOLERANCE_S = 0.001
 """A deadline this close counts as reached. The event loop does not sleep for tiny durations and would spin forever."""
+_GATHER_FRACTION = 0.4
+"""Held rows still wait this part of an interval, so that one micro-batch has their flush from all partitions."""
 
 
 class MicroBatchSchedule:
@@ -33,6 +39,7 @@ class MicroBatchSchedule:
         """Set from the first buffered record until a micro-batch leaves the buffer empty."""
         self._due = asyncio.Event()
         self._oldest_s = 0.0
+        self._held_since_s = math.inf
         self._last_micro_batch_s = float("-inf")
         self._is_stopping = False
 
@@ -42,6 +49,11 @@ class MicroBatchSchedule:
 
     def restart_interval(self) -> None:
         self._oldest_s = self._clock.monotonic_s()
+        self._held_since_s = math.inf
+
+    def on_held_record(self, held_s: float) -> None:
+        """Note that a mapping has held the rows of a buffered record for this long."""
+        self._held_since_s = min(self._held_since_s, self._clock.monotonic_s() - held_s)
 
     def make_due(self) -> None:
         """Make a micro-batch due now, even without records."""
@@ -74,6 +86,10 @@ class MicroBatchSchedule:
             watch = self._thresholds
             check_interval_s /= 2
 
+        # A mapping flushes an urgent value at once, so it is often in the first record.
+        if self._clock.monotonic_s() - self._last_micro_batch_s >= check_interval_s and self._has_urgent_value(watch):
+            return
+
         while not self._is_stopping:
             wait_s = self._get_next_due_s() - self._clock.monotonic_s()
             if wait_s <= _TIMER_TOLERANCE_S:
@@ -81,11 +97,14 @@ class MicroBatchSchedule:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._due.wait(), min(wait_s, check_interval_s))
                 return
-
-            # With more traffic the next micro-batch is near anyway, and decoding records twice would be expensive.
-            is_low_traffic = self._buffer.pending_bytes < LOW_TRAFFIC_BYTES
-            if watch is not None and is_low_traffic and watch.is_urgent(self._buffer.peek_new_records()):
+            if self._has_urgent_value(watch):
                 return
+
+    def _has_urgent_value(self, watch: ThresholdWatch | None) -> bool:
+        # With more traffic the next micro-batch is near anyway, and decoding records twice would be expensive.
+        if watch is None or self._buffer.pending_bytes >= LOW_TRAFFIC_BYTES:
+            return False
+        return watch.is_urgent(record.value for record in self._buffer.peek_new_records())
 
     def _get_next_due_s(self) -> float:
         """Return the time at which the next micro-batch is due.
@@ -94,6 +113,11 @@ class MicroBatchSchedule:
         that arrives after an idle period is not delayed by that spacing.
         """
         interval_s, low_traffic_s = self._settings.micro_batch_intervals_s
-        is_low_traffic = self._buffer.pending_bytes < LOW_TRAFFIC_BYTES
-        spacing_s = low_traffic_s if is_low_traffic else 0.0
-        return max(self._oldest_s + interval_s, self._last_micro_batch_s + spacing_s)
+        if self._buffer.pending_bytes >= LOW_TRAFFIC_BYTES:
+            return self._oldest_s + interval_s
+
+        return max(
+            self._oldest_s + _GATHER_FRACTION * interval_s,
+            min(self._oldest_s, self._held_since_s) + interval_s,
+            min(self._last_micro_batch_s, self._held_since_s) + low_traffic_s,
+        )

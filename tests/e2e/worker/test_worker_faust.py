@@ -15,6 +15,7 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import Clock
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.kafka.client import LogClient, LogProducer, ensure_topics
+from stream_jobs.kafka.held_header import encode_held_s
 from stream_jobs.worker.consuming.faust_source import FaustSource
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.settings import WorkerSettings
@@ -128,3 +129,37 @@ def test_worker_raises_stop_error_when_partition_state_is_unreadable(log: Embedd
         await source.close(3)
 
     asyncio.run(scenario())
+
+
+def test_worker_gets_the_time_for_which_each_record_was_held(log: EmbeddedLog) -> None:
+    lake = MemoryLake()
+    settings = WorkerSettings(bootstrap_servers=log.bootstrap_servers, commit_interval_s=0.05)
+    held_s: list[float] = []
+
+    def make_writer(clock: Clock, alarm: Callable[[str], None]) -> LakeWriter:
+        return LakeWriter(
+            job=default_job, lake=lake, link=Link, open_log=lambda: LogClient(log.bootstrap_servers), clock=clock,
+            alarm=alarm,
+        )  # fmt: skip
+
+    # The first record starts a Kafka batch, and the others extend it.
+    producer = LogProducer(log.bootstrap_servers, linger_s=0.2)
+    for seq, headers in enumerate(map(encode_held_s, (1.8, 0, 0.9)), 1):
+        producer.append(LOG_BATCHES, 0, b"pi", readings_message("pi", seq, rows=1), lambda *_: None, headers)
+    producer.close(DEADLINE_S)
+
+    async def scenario() -> None:
+        source = FaustSource(settings, "readings")
+        service = WorkerService(settings, make_writer, source, lambda _: None)
+        service._schedule.on_held_record = held_s.append
+        source.attach(service)
+        tasks = [asyncio.create_task(source.run()), asyncio.create_task(service.run())]
+        try:
+            await until_async(lambda: lake.row_count("readings") == 3, what="all rows")
+        finally:
+            await service.stop()
+            await source.close(5)
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    asyncio.run(scenario())
+    assert held_s == [1.8, 0.9]

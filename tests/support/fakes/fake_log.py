@@ -50,6 +50,7 @@ class AppendRequest:
     key: bytes | None
     value: bytes
     done: AppendCallback | None
+    headers: Sequence[tuple[str, bytes]] = ()
     offset: int = -1
     """The record's offset, or -1 if it has not reached the log yet."""
     time_ms: int = -1
@@ -257,8 +258,16 @@ class FakeLogProducer:
     def connections(self) -> int:
         return self._log.starts
 
-    def append(self, topic: str, partition: int, key: bytes | None, value: bytes, done: AppendCallback) -> None:
-        self.waiting.append(AppendRequest(topic, partition, key, bytes(value), done))
+    def append(
+        self,
+        topic: str,
+        partition: int,
+        key: bytes | None,
+        value: bytes,
+        done: AppendCallback,
+        headers: Sequence[tuple[str, bytes]] = (),
+    ) -> None:
+        self.waiting.append(AppendRequest(topic, partition, key, bytes(value), done, headers))
 
     def append_run(self, topic: str, partition: int, records: Sequence[KeyedValue], done: RunCallback) -> None:
         for number, (key, value) in enumerate(records):

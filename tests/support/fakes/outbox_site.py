@@ -33,19 +33,26 @@ class Site:
         self.start_id = bytes(8)
         self.service = None
 
-    def start(self, name="sensors", mappings=()):
+    def start(self, name="sensors", mappings=(), batch_rows_max=3, **other_settings):
         if self.service is not None:
             self.service._log_writer.close()
         settings = MappingSettings(
-            mqtt=URL, embedded_mqtt=URL, partitions=2, batch_rows_max=3, run_dir=str(self.run_dir)
+            mqtt=URL,
+            embedded_mqtt=URL,
+            partitions=2,
+            batch_rows_max=batch_rows_max,
+            run_dir=str(self.run_dir),
+            **other_settings,
         )
         mappings = mappings or parse_mappings(Path("m.toml"), f'[[mappings]]\nname = "{name}"\npreset = "number"')
         writer = functools.partial(
             MappingLogWriter, connect=self.log.connect, connect_producer=self.log.connect_producer, submit=at_once
         )
         self.service = MappingService(settings, mappings, self.clock, log_writer=writer)
-        (self.session,) = get_mqtt_source(self.service).sessions
-        self.session.connection._retry_at_s = float("inf")
+        sessions = get_mqtt_source(self.service).sessions
+        self.session = sessions[0]
+        for session in sessions:
+            session.connection._retry_at_s = float("inf")
 
         self.turn()
         for message in self.journal:

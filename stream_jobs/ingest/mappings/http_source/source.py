@@ -332,7 +332,8 @@ class HttpSource(MappingSource):
         if not self._unflushed:
             return math.inf
         is_flush_in_flight = bool(self._flushed)
-        return self._flushed_at_s + self._context.settings.flush_interval_s if is_flush_in_flight else -math.inf
+        interval_s = self._context.settings.ordinary_flush_interval_s
+        return self._flushed_at_s + interval_s if is_flush_in_flight else -math.inf
 
     def on_flush(self, now_s: float) -> None:
         self._flushed += self._unflushed

@@ -221,7 +221,7 @@ class KafkaMapping:
                     self._commit_positions(reader)
                 elif not reader.is_behind:
                     # Let more records accumulate, so that their rows share a batch.
-                    self._stopping.wait(started_s + self._settings.flush_interval_s - time.monotonic())
+                    self._stopping.wait(started_s + self._settings.ordinary_flush_interval_s - time.monotonic())
 
             self._commit_positions(reader)
         finally:

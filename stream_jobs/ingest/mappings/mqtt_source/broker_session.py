@@ -41,7 +41,7 @@ class BrokerSession:
         self.mapping = mapping = handler.mapping
         self.counts = handler.counts
         self.acknowledgements = PubackQueue()
-        self.flush_schedule = FlushSchedule(settings.flush_interval_s)
+        self.flush_schedule = FlushSchedule(settings.ordinary_flush_interval_s)
         self.refused = False
         self.role = Role.UNDECIDED
         """Only the owner may connect, because the broker gives the session to whoever has connected last."""

@@ -12,7 +12,7 @@ While the session waits, the broker queues messages, and Mosquitto by default dr
 the last messages came, the shorter the long silence is. A flood that follows slow traffic fills the window before its
 pace shows. So at exactly Mosquitto's default window, a tenth of the interval is enough for a flush.
 
-Guarantees: rows never wait longer than `flush_interval_s`.
+Guarantees: a flush is due within `flush_interval_s`. `QuietRhythm` may postpone it for the broker of `up`.
 
 Limits: a window of fewer than WINDOW_MESSAGES_MIN is not recognized. Learning a small window again and again takes
 under 1 % of the time. That many messages at once look like a full window, so each such burst is flushed.

@@ -62,6 +62,9 @@ class RunCollector:
         if not arrivals_us or not all(arrivals_us):
             received_us = self._assign_receipts_us(arrivals_us, count)
 
+        if session.journal:
+            self._context.rhythm.start_run(run.payloads)
+
         has_rows = False
         route = self._choose_route(session, run, arrivals_us)
         if route is Route.ALONE:
@@ -77,6 +80,8 @@ class RunCollector:
             has_rows = self._collect_together(session, run, received_us, pending)
 
         pending.seal()
+        if session.journal:
+            self._context.rhythm.end_run(received_us[0], has_rows=has_rows)
         session.flush_schedule.on_message(
             self._context.clock.monotonic_s(),
             len(session.acknowledgements),
@@ -155,6 +160,8 @@ class RunCollector:
 
         session.handler.count_uniform(topics, items, received_us)
         self._context.collector.add_array(session.mapping, items, pending)
+        if session.journal:
+            self._context.rhythm.watch_uniform(items)
         self._skipped.record_all_stored(topics)
         return True
 
@@ -204,6 +211,8 @@ class RunCollector:
             array = handler.handle_array(topic, payload, time_us, sender)
         if array is not None:
             context.collector.add_array(handler.mapping, array, pending)
+            if session.journal:
+                context.rhythm.watch_uniform(array)
             self._skipped.record_stored(topic)
             return True
 
@@ -224,4 +233,6 @@ class RunCollector:
             session.request_rebirth(*request, context.clock.monotonic_s())
         for item in items:
             context.collector.add(handler.mapping, item, pending)
+        if session.journal:
+            context.rhythm.watch_items(handler.mapping, items)
         return bool(items)

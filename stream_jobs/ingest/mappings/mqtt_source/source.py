@@ -20,6 +20,7 @@ from stream_jobs.ingest.mappings.message_handler import MappingMessageHandler
 from stream_jobs.ingest.mappings.placement import describe_mixed_brokers, refuse_mixed_brokers
 from stream_jobs.ingest.mappings.source import MappingSource, Role, SourceContext, SourceInput, Turn, combine_states
 from stream_jobs.ingest.mappings.subscription_record import SubscriptionRecord
+from stream_jobs.ingest.mappings.writing.quiet_rhythm import BEAT_S
 from stream_jobs.ingest.mqtt_client.packets import PublishRun
 
 from .access_checks import AccessChecks
@@ -209,10 +210,13 @@ class MqttSource(MappingSource):
         return self._context.has_capacity() and self._turn_bytes < TURN_BYTES
 
     def get_flush_due_s(self) -> float:
-        return min(
-            (session.flush_schedule.due_s(len(session.acknowledgements)) for session in self.sessions),
-            default=math.inf,
-        )
+        first_due_s = math.inf
+        for session in self.sessions:
+            due_s = session.flush_schedule.due_s(len(session.acknowledgements))
+            if session.journal is not None and due_s != math.inf and session not in self._leaving:
+                due_s = self._context.rhythm.get_due_s(due_s)
+            first_due_s = min(first_due_s, due_s)
+        return first_due_s
 
     def on_flush(self, now_s: float) -> None:
         for session in self.sessions:
@@ -256,6 +260,8 @@ class MqttSource(MappingSource):
         status.mqtt = states.pop() if len(states) == 1 else "partly connected"
         status.mqtt_connects += sum(session.connection.connects for session in self.sessions)
         status.cluster_refusal = self._cluster_refusal
+        if self._context.rhythm.is_enabled and any(session.journal is not None for session in used_sessions):
+            status.hold_s = BEAT_S
         status.brokers = _describe_brokers(used_sessions)
         status.unread_topics = self._skipped.report(self.sessions)
         doubts = self._access.list_doubts(self._context.clock.monotonic_s())

@@ -33,6 +33,7 @@ from edgewater.system.processes.wakeup_fd import Wakeup
 from stream_jobs.cluster.hosts import qualify_name
 from stream_jobs.ingest.mappings.settings import MappingSettings
 from stream_jobs.kafka.client import Producer
+from stream_jobs.kafka.held_header import encode_held_s
 from stream_jobs.kafka.log_clients import connect_client, connect_producer
 from stream_jobs.service_alerts import DataLoss
 
@@ -230,7 +231,10 @@ class MappingLogWriter(Wakeup):
     def _append(self, number: int, partition: int) -> None:
         entry = self.queue[number]
         attempt = self.queue.start_attempt(number)
-        value = entry.encode_message() if isinstance(entry, MappedBatch) else entry.value
+        if isinstance(entry, MappedBatch):
+            value, headers = entry.encode_message(), encode_held_s(entry.held_s)
+        else:
+            value, headers = entry.value, []
 
         def done(offset: int, _append_time_ms: int, error: Exception | None) -> None:
             self._outcomes.append(AppendOutcome(attempt, number, partition, offset, error))
@@ -239,7 +243,7 @@ class MappingLogWriter(Wakeup):
         crash_point("mapping.append.before")
         assert self._producer is not None
         try:
-            self._producer.append(LOG_BATCHES, partition, entry.device.encode() or None, value, done)
+            self._producer.append(LOG_BATCHES, partition, entry.device.encode() or None, value, done, headers)
         except RetryError as error:
             self._handle_failure(error)
 

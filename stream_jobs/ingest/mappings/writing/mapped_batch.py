@@ -45,6 +45,8 @@ class MappedBatch:
     seq: int = 0
     first_arrival_us: int = 0
     """None of its journaled messages arrived earlier. It is 0 if that is unknown."""
+    held_s: float = 0.0
+    """For how long `QuietRhythm` has held the oldest row of its flush."""
     bytes: int = field(init=False)
     _message: _Encoded = b""
 

@@ -14,6 +14,8 @@ from .shard_placement import PlacementPoll, PlacementWatcher, ShardPlacement, Wa
 TABLE_POLL_INTERVAL_S = 1.0
 APPENDING_POLL_INTERVAL_S = 10.0
 """The poll interval while appends succeed. Their offsets reveal a move, and their failure an outage."""
+APPENDING_GAP_S = 2.5
+"""Appends count as continuing for this long after the last one. It spans the beat of a quiet site."""
 MOVING_POLL_INTERVAL_S = 0.1
 """The poll interval while entries are waiting for a shard to reach its new partition."""
 
@@ -54,7 +56,7 @@ class TablePoller:
             interval_s = 0.0
         elif awaits_shards:
             interval_s = MOVING_POLL_INTERVAL_S
-        elif now_s - self._appended_at_s < TABLE_POLL_INTERVAL_S:
+        elif now_s - self._appended_at_s < APPENDING_GAP_S:
             interval_s = APPENDING_POLL_INTERVAL_S
         else:
             interval_s = TABLE_POLL_INTERVAL_S

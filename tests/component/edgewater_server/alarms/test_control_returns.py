@@ -12,6 +12,7 @@ from edgewater_server.alarms.controls.transport import SendOutcome
 from edgewater_server.alarms.controls.views import describe_control
 from lake.commits import open_commits
 from lake.tables.schema import READINGS
+from stream_jobs.ingest.mappings.writing.quiet_rhythm import BEAT_S, HOLD_S_MAX
 from tests.component.edgewater_server.alarms.test_control_loop import DRY, LOW, PUMP, Site
 from tests.support.cases import as_extended, extended_except
 
@@ -145,6 +146,21 @@ def test_boot_state_is_overridden_also_if_the_service_was_stopped_meanwhile(site
 
     site.run(3600)
     assert site.view.detail == ""
+
+
+def test_boot_state_is_recognized_while_its_rows_are_held(site, caplog):
+    site.status = {"hold_s": BEAT_S}
+    site.start_running(PLUG + LOW, "alarm")
+    site.connect()
+    site.run(HOLD_S_MAX - 0.1)
+    assert site.sent == []
+
+    site.store_reports(0)
+    site.run(0, 0, 1, 1)
+    assert (site.sent, site.list_causes()) == (["on"], [])
+    site.report(1)
+    assert (site.sent, site.view.state) == (["on"], "confirmed")
+    assert "control pump of plug got on again" in caplog.text
 
 
 def test_off_holds_after_a_boot_into_on(site):

@@ -14,16 +14,17 @@ import pytest
 from edgewater import Job
 from edgewater.errors import FencedError, RetryError, StopError
 from edgewater.protocol.topics import LOG_BATCHES
+from edgewater.protocol.wire import decode_header
 from edgewater.status.health import ProcessHealth
 from edgewater.system.clock import ManualClock
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.work_size import function_time
+from stream_jobs.threshold_watch import ReadingThresholds, ThresholdWatch, write_thresholds
 from stream_jobs.worker.consuming.read_positions import SEEKS_MAX
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.settings import WorkerSettings
 from stream_jobs.worker.writing.lake_writer import LakeWriter
-from stream_jobs.worker.writing.threshold_watch import ReadingThresholds, ThresholdWatch, write_thresholds
 from tests.support.cases import extended_except
 from tests.support.fakes.worker_fakes import NAMES, Link, MemoryLake, MemoryLog, expected_rows, readings_message
 from tests.support.wait import DEADLINE_S, PATIENCE, until_async
@@ -570,9 +571,10 @@ def test_reading_that_crosses_a_threshold_does_not_wait_for_the_next_micro_batch
     world, checked = World(), list[int]()
 
     class CountingWatch(ThresholdWatch):
-        def is_urgent(self, records: Iterable[ConsumedRecord]) -> bool:
-            checked.extend(record.offset for record in records)
-            return super().is_urgent(records)
+        def is_urgent(self, messages: Iterable[bytes]) -> bool:
+            messages = list(messages)
+            checked.extend(decode_header(message)[0].seq_first for message in messages)
+            return super().is_urgent(messages)
 
     write_thresholds(tmp_path, {NAMES[0]: ReadingThresholds([math.inf])})
     world.service._clock = world.service._schedule._clock = ManualClock()
@@ -581,7 +583,7 @@ def test_reading_that_crosses_a_threshold_does_not_wait_for_the_next_micro_batch
     async def deliver(seq: int) -> None:
         world.log.append(0, readings_message("dev-0", seq, rows=1))
         await world.deliver()
-        await until_async(lambda: seq - 1 in checked, "the check of the record")
+        await until_async(lambda: seq in checked, "the check of the record")
 
     async def scenario() -> None:
         world.positions = await world.service.on_assigned([0])
@@ -589,7 +591,7 @@ def test_reading_that_crosses_a_threshold_does_not_wait_for_the_next_micro_batch
         await until_async(lambda: world.lake.row_count("readings") == 1, "the first value of the series")
         await deliver(2)
         await deliver(3)
-        assert (checked, world.lake.row_count("readings")) == ([0, 1, 2], 1)
+        assert (checked, world.lake.row_count("readings")) == ([1, 2, 3], 1)
 
     run(world, scenario)
 

@@ -1,18 +1,22 @@
 """Tests for `RecordIntake`, without a service, a log or a lake: offsets, the schedule and backpressure."""
 
 import asyncio
+import math
 from collections.abc import Callable, Mapping
+from pathlib import Path
 
 import pytest
 
 from edgewater.limits import MIB
 from edgewater.system.clock import ManualClock
 from stream_jobs.service_alerts import DataLoss
+from stream_jobs.threshold_watch import ReadingThresholds, ThresholdWatch, write_thresholds
 from stream_jobs.worker.consuming.read_positions import SEEKS_MAX, ReadPositions
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord, RecordBuffer
 from stream_jobs.worker.record_intake import RecordIntake
 from stream_jobs.worker.settings import WorkerSettings
 from stream_jobs.worker.writing.micro_batch_schedule import MicroBatchSchedule
+from tests.support.fakes.worker_fakes import NAMES, readings_message
 
 
 class Consumer:
@@ -127,5 +131,25 @@ def test_full_buffer_blocks_the_consumer_until_it_is_released(release: Callable[
 
         release(consumer.buffer)
         assert not await is_waiting(delivery)
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("held_s", "wait_s"), [(0, 2.0), (1.0, 1.0), (1.8, 0.2), (3600, 0.2)])
+def test_time_for_which_a_mapping_has_held_a_record_shortens_its_wait(held_s: float, wait_s: float) -> None:
+    consumer = Consumer()
+    now_s = consumer.schedule._last_micro_batch_s = consumer.clock.monotonic_s()
+    asyncio.run(consumer.intake.offer(ConsumedRecord(0, 0, 0, b"x"), ConsumedRecord(0, 1, 0, b"x", held_s)))
+    assert consumer.schedule._get_next_due_s() == pytest.approx(now_s + wait_s)
+
+
+def test_urgent_value_in_the_first_record_starts_a_micro_batch_without_a_wait(tmp_path: Path) -> None:
+    consumer = Consumer()
+    write_thresholds(tmp_path, {NAMES[0]: ReadingThresholds([math.inf])})
+    consumer.schedule._thresholds = ThresholdWatch(tmp_path)
+
+    async def scenario() -> None:
+        await consumer.intake.offer(ConsumedRecord(0, 0, 0, readings_message("pump", 1, rows=1)))
+        assert not await is_waiting(asyncio.create_task(consumer.schedule.wait()))
 
     asyncio.run(scenario())

@@ -44,6 +44,14 @@ def test_refused_second_reader_holds_back_no_alarm(tmp_path, state, first_name, 
     assert find_services_lacking_a_link(read_ingest_status(tmp_path, needs_devices=False)) == lacking
 
 
+def test_longest_hold_of_all_mapping_services_counts(tmp_path):
+    StatusFile(tmp_path / "run", "mapping").write(MappingStatus(ready=True))
+    assert read_ingest_status(tmp_path, needs_devices=False)["hold_s"] == 0
+
+    StatusFile(tmp_path / "run", "second").write(MappingStatus(ready=True, hold_s=2.0))
+    assert read_ingest_status(tmp_path, needs_devices=False)["hold_s"] == 2
+
+
 def test_lost_host_holds_back_silence_only_for_its_takeover(tmp_path, monkeypatch):
     cluster = FakeCluster(tmp_path)
     first, b, c = start_hosts(cluster)

@@ -79,6 +79,13 @@ def test_worker_that_is_behind_raises_nothing_and_hides_nothing(plant: Plant, st
     assert plant.run(20, {"good": 4.0, "dead": None}) == {"dead: t silent"}
 
 
+def test_value_that_a_mapping_may_still_hold_is_not_overdue(plant: Plant) -> None:
+    plant.status = {"hold_s": 2.0}
+    plant.run(20, {"fridge": 4.0})
+    assert plant.run(61, {"fridge": NOTHING}, 61) == set()
+    assert plant.run(20, {"fridge": NOTHING}) == {"fridge: t silent"}
+
+
 def test_timeouts_begin_again_after_an_outage_of_the_bridge(plant: Plant) -> None:
     plant.run(20, {"fridge": 4.0})
     plant.status = {"processes": build_ingest_status(0, {}, is_connected=False)["processes"]}

@@ -8,7 +8,7 @@ from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.thresholds.worker_thresholds import list_thresholds
 from lake.commits import open_commits
 from lake.devices.registry import RegistryEntry
-from stream_jobs.worker.writing.threshold_watch import ReadingThresholds, ThresholdWatch, name_column
+from stream_jobs.threshold_watch import ReadingThresholds, ThresholdWatch, name_column
 
 RULES = """alarms = [
     { name = "hot", reading = "temperature", above = 80, ends_below = 75, for = "3s", ends_after = "1m", to = [] },

@@ -103,10 +103,10 @@ def test_record_that_cannot_be_queued_fails_with_the_rest_of_its_run(tmp_path: P
         with closing(LogProducer(log.bootstrap_servers, linger_s=0.2)) as producer:
             send = producer._send
 
-            def send_only_the_first(topic: str, partition: int, key: bytes | None, value: bytes) -> Any:
+            def send_only_the_first(topic: str, partition: int, key: bytes | None, value: bytes, headers: Any) -> Any:
                 if value != values[0]:
                     raise RetryError("no metadata")
-                return send(topic, partition, key, value)
+                return send(topic, partition, key, value, headers)
 
             with mock.patch.object(producer, "_send", send_only_the_first):
                 producer.append_run("topic", 0, [(None, value) for value in values], partial(add_answers, answers))

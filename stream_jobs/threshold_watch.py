@@ -1,9 +1,9 @@
-"""Recognize buffered readings that may start or end an alarm, so that the worker writes them without delay.
+"""Recognize readings that may start or end an alarm, so that mappings and workers pass them on without delay.
 
-With low traffic, micro-batches are two seconds apart, which spares the disk and the CPU. The alarm service therefore
-lists its thresholds in a file of the run directory, and the worker makes an exception when a value crosses one.
+With low traffic, rows move on every two seconds, which spares the disk and the CPU. The alarm service therefore lists
+its thresholds in a file of the run directory, and a value that crosses one is an exception.
 
-Guarantees: this only affects when a micro-batch starts. The alarm service evaluates all rows in the lake either way.
+Guarantees: this only affects when rows move on. The alarm service evaluates all rows in the lake either way.
 
 Limits: the last value of at most SERIES_MAX series is remembered.
 """
@@ -29,9 +29,8 @@ from edgewater.protocol.streams import DEVICE, READINGS
 from edgewater.protocol.wire import MULTI_DEVICE_VERSION, Kind, decode_columns, decode_header
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.file_versions import FileVersion, file_version
-from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 
-_log = logging.getLogger("edgewater.worker")
+_log = logging.getLogger(__name__)
 
 SERIES_MAX = 20_000
 _FILE_NAME = "alarms.thresholds"
@@ -58,20 +57,20 @@ def name_column(stream: str, column: str) -> str:
 
 
 def write_thresholds(run_dir: Path, thresholds: Mapping[str, ReadingThresholds]) -> None:
-    """Pass the thresholds, by reading, to the workers that have this run directory. Raise OSError on failure."""
+    """Pass the thresholds, by reading, to the services that have this run directory. Raise OSError on failure."""
     with open_replacement(run_dir / _FILE_NAME, Sync.NOTHING) as file:
         file.write(msgspec.msgpack.encode(thresholds))
 
 
 @dataclass(slots=True)
 class _Series:
-    """`zone` numbers the range between two thresholds in which the last `values` values were."""
+    """`zone` numbers the range between two thresholds in which the last `values` values were, or is their text."""
 
-    zone: int
+    zone: int | str
     entered_us: int
     last_us: int
     values: int = 0
-    last_value: float | None = None
+    last_value: float | str | None = None
 
 
 class ThresholdWatch:
@@ -99,15 +98,18 @@ class ThresholdWatch:
             self._streams = {name.split(_STREAM_SEPARATOR)[0] for name in self._thresholds if _STREAM_SEPARATOR in name}
         return bool(self._thresholds)
 
-    def is_urgent(self, records: Iterable[ConsumedRecord]) -> bool:
-        """Return True if a value in `records` may start or end an alarm. Pass each record only once."""
-        # `any()` would stop at the first urgent value, but `_follow()` has to remember all of them.
-        return sum(self._follow(*row) for record in records for row in self._list_watched_rows(record)) > 0
+    def is_confirmation(self, name: str) -> bool:
+        return name in self._thresholds and self._thresholds[name].is_confirmation
 
-    def _list_watched_rows(self, record: ConsumedRecord) -> Iterator[tuple[str, str, int, float]]:
+    def is_urgent(self, messages: Iterable[bytes]) -> bool:
+        """Return True if a number in these log records may start or end an alarm. Pass each record only once."""
+        # `any()` would stop at the first urgent value, but `follow()` has to remember all of them.
+        return sum(self.follow(*row) for message in messages for row in self._list_watched_rows(message)) > 0
+
+    def _list_watched_rows(self, message: bytes) -> Iterator[tuple[str, str, int, float]]:
         """Yield the device, name, timestamp and value of each reading or cell that has thresholds."""
         try:
-            header, body = decode_header(record.value)
+            header, body = decode_header(message)
             is_watched = header.stream == READINGS or header.stream.lower() in self._streams
             if header.kind is not Kind.BATCH or not is_watched:
                 return
@@ -130,8 +132,7 @@ class ThresholdWatch:
 
         for names, values in watched:
             for device, name, at_us, value in zip(devices, names, times, values, strict=True):
-                is_number = isinstance(value, int | float) and not math.isnan(value)
-                if name in self._thresholds and type(at_us) is int and is_number:
+                if name in self._thresholds and type(at_us) is int and isinstance(value, int | float):
                     yield device, name, at_us, value
 
     def _decode_watched_values(self, stream: str, columns: Mapping[str, Column]) -> list[tuple[list[Any], list[Any]]]:
@@ -150,10 +151,20 @@ class ThresholdWatch:
                 watched.append(([name] * column.rows, decode_column_values(column)))
         return watched
 
-    def _follow(self, device: str, name: str, at_us: int, value: float) -> bool:
-        """Remember the value, and return True if a rule may decide on it."""
-        thresholds = self._thresholds[name]
-        zone = _find_zone(thresholds.limits, value) + _find_zone(thresholds.by_device.get(device, []), value)
+    def follow(self, device: str, name: str, at_us: int, value: object) -> bool:
+        """Remember a watched number or text, and return True if a rule may decide on it."""
+        thresholds = self._thresholds.get(name)
+        if thresholds is None:
+            return False
+
+        zone: int | str
+        if isinstance(value, str):
+            zone = value
+        elif isinstance(value, int | float) and not math.isnan(value):
+            zone = _find_zone(thresholds.limits, value) + _find_zone(thresholds.by_device.get(device, []), value)
+        else:
+            return False
+
         series = self._series.get((device, name))
         if series is None and len(self._series) >= SERIES_MAX:
             return False

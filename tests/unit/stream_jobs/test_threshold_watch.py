@@ -1,4 +1,4 @@
-"""Tests for `ThresholdWatch`: which readings end the worker's wait for the next micro-batch."""
+"""Tests for `ThresholdWatch`: which readings move on without waiting for others."""
 
 import math
 from pathlib import Path
@@ -7,9 +7,8 @@ import pytest
 
 from edgewater.protocol import wire
 from edgewater.protocol.columns import Column, float_column, string_column, timestamp_column
-from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
-from stream_jobs.worker.writing import threshold_watch
-from stream_jobs.worker.writing.threshold_watch import ReadingThresholds, ThresholdWatch, name_column, write_thresholds
+from stream_jobs import threshold_watch
+from stream_jobs.threshold_watch import ReadingThresholds, ThresholdWatch, name_column, write_thresholds
 
 
 def start_watch(folder: Path, thresholds: ReadingThresholds) -> ThresholdWatch:
@@ -19,10 +18,9 @@ def start_watch(folder: Path, thresholds: ReadingThresholds) -> ThresholdWatch:
     return watch
 
 
-def encode_record(*columns: Column, stream: str = "readings", shared: bool = False) -> ConsumedRecord:
+def encode_record(*columns: Column, stream: str = "readings", shared: bool = False) -> bytes:
     body = wire.encode_columns(columns)
-    message = wire.encode_batch(body, device="pump", epoch=1, seq=1, rows=columns[0].rows, stream=stream, shared=shared)
-    return ConsumedRecord(0, 0, 0, message)
+    return wire.encode_batch(body, device="pump", epoch=1, seq=1, rows=columns[0].rows, stream=stream, shared=shared)
 
 
 def build_columns(value: float | None, at_s: int = 0, name: str = "temperature") -> list[Column]:
@@ -93,7 +91,7 @@ def test_children_are_followed_by_their_full_names(tmp_path: Path) -> None:
     for name, value in [("a", 20), ("b", 20), ("a", 60), ("b", 60)]:
         body = wire.encode_columns([string_column("device", [name]), *build_columns(value)])
         message = wire.encode_batch(body, device="pump", epoch=1, seq=1, rows=1, stream="readings", children=True)
-        urgent.append(watch.is_urgent([ConsumedRecord(0, 0, 0, message)]))
+        urgent.append(watch.is_urgent([message]))
     assert urgent == [True, True, True, False]
 
 
@@ -105,8 +103,8 @@ def test_other_readings_and_invalid_records_are_not_urgent(tmp_path: Path) -> No
         encode_record(*build_columns(None)),
         encode_record(*build_columns(95)[:2]),
         encode_record(*build_columns(95)[:2], string_column("value", ["hot"])),
-        ConsumedRecord(0, 0, 0, valid.value[:-1]),
-        ConsumedRecord(0, 0, 0, b"noise"),
+        valid[:-1],
+        b"noise",
     ]
     watch = start_watch(tmp_path, ReadingThresholds([80]))
     assert not watch.is_urgent(records)
