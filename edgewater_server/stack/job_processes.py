@@ -13,6 +13,7 @@ from pathlib import Path
 from edgewater.status.jobs import WorkerStatus
 
 from .hosts.project_follower import ProjectFollower
+from .log_partitions import LogPartitions
 from .stack import Stack
 from .watched_files import JobFile, Version
 
@@ -27,44 +28,59 @@ class JobProcesses(JobFile):
         self._digest = ""
         self.is_held_back = False
         """Whether the job waits until the first host runs the same version."""
-        self._others: list[str] | None = None
-        """None until the first worker has reported how many there are."""
+        self._others: list[str] = []
+        self._has_all_others = False
         self._notice = ""
 
-    def start_others(self) -> None:
-        """Start the other processes as soon as their number is known. Call this regularly."""
+    def start_others(self, partitions: LogPartitions) -> None:
+        """Start the other processes as soon as the job has loaded and the log has room. Call this regularly."""
         first = self.services[0]
-        if self._others is not None or first not in self._supervisor.services:
+        if self._has_all_others or first not in self._supervisor.services:
             return
         if (status := self._supervisor.status(first, WorkerStatus)) is None:
             return
 
-        self._notice = ""
-        count = status.processes
-        if count > 1:
-            count = min(count, self._count_partitions() or count)
-        if count < status.processes:
-            self._notice = (
-                f"{self.path} has processes={status.processes}, but runs in {count}, one for each partition of the "
-                "log; lower the number, or add partitions with `edgewater shards` and restart `up`"
-            )
-
-        others = [f"{first}+{number}" for number in range(2, count + 1)]
+        count = self._limit_processes(status.processes, partitions)
+        names = [f"{first}+{number}" for number in range(len(self._others) + 2, count + 1)]
         copies_dir = self._supervisor.copies_dir
         try:
-            for name in others:
+            for name in names:
                 shutil.copytree(copies_dir / first, copies_dir / name, dirs_exist_ok=True)
         except OSError as error:
-            self._notice = f"{self.path} runs in one process until it can be copied for the others: {error}"
+            self._notice = f"{self.path} runs in fewer processes until it can be copied for the others: {error}"
             return
 
-        self._others = others
-        for name in others:
+        self._others += names
+        self._has_all_others = count == status.processes
+        for name in names:
             self._stack.start_job(name, self.path, self._digest)
 
+    def _limit_processes(self, requested: int, partitions: LogPartitions) -> int:
+        """Return how many of the `requested` processes can get work now, and note why the others cannot."""
+        # Workers on other machines may have partitions of an external log.
+        if requested == 1 or self._stack.stack_id:
+            self._notice = ""
+            return requested
+
+        count = partitions.request_several()
+        shortfall = f"{self.path} has processes={requested}, but runs in"
+        if count is None:
+            count = len(self._others) + 1
+            if partitions.failure:
+                self._notice = f"{shortfall} {count} until partitions can be added to the log: {partitions.failure}"
+        elif count < requested:
+            self._notice = (
+                f"{shortfall} {count}, one for each partition of the log; lower the number, or run "
+                f"`edgewater shards add-partitions {requested}`"
+            )
+        else:
+            self._notice = ""
+        return min(count, requested)
+
     def stop_others(self) -> None:
-        self._supervisor.remove(*self._others or ())
-        self._others = None
+        self._supervisor.remove(*self._others)
+        self._others = []
+        self._has_all_others = False
         self._notice = ""
 
     def start(self) -> None:
@@ -104,8 +120,3 @@ class JobProcesses(JobFile):
 
     def get_notice(self) -> str:
         return super().get_notice() or self._notice
-
-    def _count_partitions(self) -> int:
-        """Return 0 if the number is unknown. Workers on other machines may have partitions of an external log."""
-        status = None if self._stack.configuration.external_log else self._supervisor.status("worker", WorkerStatus)
-        return 0 if status is None else len(status.partitions)

@@ -23,6 +23,7 @@ from .hosts.project_follower import ProjectFollower
 from .job_processes import JobProcesses
 from .kept_versions import KeptVersions
 from .loaded_items import wait_for_functions
+from .log_partitions import LogPartitions
 from .stack import START_TIMEOUT_S, Stack
 from .up_options import UpOptions, name_job_workers
 from .watched_files import (
@@ -70,6 +71,7 @@ class Programs:
         self._reloader = reloader
         self._plan = agents
         self._report = report
+        self._partitions = LogPartitions(stack, report)
         self._agent_names = [f"agent-{device}" for device in agents.options_by_device]
         self._listed = (
             *(Program("function", file) for file in options.functions),
@@ -228,8 +230,12 @@ class Programs:
     def poll(self) -> None:
         """Start the further processes of the jobs that have just loaded."""
         self._follow_project()
+        self._partitions.poll()
         for file in self._list_job_files():
-            file.start_others()
+            file.start_others(self._partitions)
+
+    def close(self) -> None:
+        self._partitions.close()
 
     def _follow_project(self) -> None:
         self._project.update()

@@ -57,9 +57,8 @@ def encode_checkpoint(topic_id: str, dedup: PartitionDedup, last_crc: int | None
     checkpoint = Checkpoint(_VERSION, topic_id, dedup.next_offset, dedup.to_bytes(), last_crc)
     data = msgspec.msgpack.encode(checkpoint)
     if len(data) > limits.CHECKPOINT_BYTES_MAX:
-        raise LimitError(
-            "checkpoint bytes", len(data), limits.CHECKPOINT_BYTES_MAX, "spread the devices over more partitions"
-        )
+        advice = "spread the devices over more partitions with `edgewater shards add-partitions`"
+        raise LimitError("checkpoint bytes", len(data), limits.CHECKPOINT_BYTES_MAX, advice)
     return data
 
 

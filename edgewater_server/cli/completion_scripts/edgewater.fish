@@ -1176,7 +1176,7 @@ complete -c edgewater -n '_shtab_edgewater_using bridge run' -l bootstrap-server
 complete -c edgewater -n '_shtab_edgewater_using bridge run' -l identity -xka "(__fish_complete_directories)" -d 'folder with the TLS key, certificate and CAs for mqtts brokers, and for the log unless [kafka_client] says how to secure it; empty: no TLS (default: empty)'
 complete -c edgewater -n '_shtab_edgewater_using bridge run' -l run-dir -xka "(__fish_complete_directories)" -d 'directory for the status file; empty: none (default: empty)'
 complete -c edgewater -n '_shtab_edgewater_using bridge run' -l name -x -d 'unique name of this bridge, used in the consumer group, the status file and client ids (default: bridge)'
-complete -c edgewater -n '_shtab_edgewater_using bridge run' -l partitions -x -d 'number of partitions when the log'"'"'s topics are created; change it later with `edgewater shards` (default: 4)'
+complete -c edgewater -n '_shtab_edgewater_using bridge run' -l partitions -x -d 'number of partitions when the log'"'"'s topics are created; change it later with `edgewater shards`; unless it is set, the embedded log of `up` starts with 1 (default: 4)'
 complete -c edgewater -n '_shtab_edgewater_using bridge run' -l shards -x -d 'shards whose devices this bridge serves: `group` balances them among all bridges with this value; ranges such as 0-127,200 assign them statically (default: group)'
 complete -c edgewater -n '_shtab_edgewater_using bridge run' -l weight -x -d 'relative share of the group'"'"'s shards that this bridge gets (0: none) (default: 1.0)'
 complete -c edgewater -n '_shtab_edgewater_using bridge run' -l session-timeout-s -x -d 'time without a heartbeat after which the group considers a bridge dead (default: 6.0)'

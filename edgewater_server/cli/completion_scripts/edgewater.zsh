@@ -652,7 +652,7 @@ _shtab_edgewater_bridge_run_options=(
   "--identity[folder with the TLS key, certificate and CAs for mqtts brokers, and for the log unless \[kafka_client\] says how to secure it\; empty\: no TLS (default\: empty)]:identity:_files -/"
   "--run-dir[directory for the status file\; empty\: none (default\: empty)]:run_dir:_files -/"
   "--name[unique name of this bridge, used in the consumer group, the status file and client ids (default\: bridge)]:name:"
-  "--partitions[number of partitions when the log\'s topics are created\; change it later with \`edgewater shards\` (default\: 4)]:partitions:"
+  "--partitions[number of partitions when the log\'s topics are created\; change it later with \`edgewater shards\`\; unless it is set, the embedded log of \`up\` starts with 1 (default\: 4)]:partitions:"
   "--shards[shards whose devices this bridge serves\: \`group\` balances them among all bridges with this value\; ranges such as 0-127,200 assign them statically (default\: group)]:shards:"
   "--weight[relative share of the group\'s shards that this bridge gets (0\: none) (default\: 1.0)]:weight:"
   "--session-timeout-s[time without a heartbeat after which the group considers a bridge dead (default\: 6.0)]:session_timeout_s:"

@@ -152,10 +152,11 @@ class BridgeLogWriter:
         return self._partitions[partition].state if partition in self._dedups else None
 
     def status(self) -> list[dict[str, int]]:
-        """Return, for each partition, the offsets that the deduplication state and the last checkpoint have reached."""
+        """Return each partition's number of shards, and the offsets of its deduplication state and last checkpoint."""
         return [
             {
                 "partition": reader.number,
+                "shards": self.table.partitions.count(reader.number),
                 "next_offset": reader.state.dedup.next_offset if reader.state else -1,
                 "checkpoint": checkpoints.offset,
             }

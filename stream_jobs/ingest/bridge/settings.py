@@ -48,7 +48,8 @@ class BridgeSettings:
     )
     partitions: int = setting(
         4,
-        help="number of partitions when the log's topics are created; change it later with `edgewater shards`",
+        help="number of partitions when the log's topics are created; change it later with `edgewater shards`; unless "
+        "it is set, the embedded log of `up` starts with 1",
         minimum=1,
         maximum=1000,
     )

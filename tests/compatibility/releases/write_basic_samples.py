@@ -86,7 +86,8 @@ def stack() -> dict[str, object]:
         "2024-03-01T08:01:00,kitchen,21.5,\n2024-03-01T08:01:00,hall,cold,52\n"
     )
     options = ("--functions", "pump.py", "--device", "pump", "--jobs", "jobs/alarms.py")
-    with running("up", "--dir", "data", *options, "--mqtt-port", "0", "--http-port", "0", ready="Ctrl-C ends"):
+    options += ("--mqtt-port", "0", "--http-port", "0")
+    with running("up", "--dir", "data", *options, ready="Ctrl-C ends", EDGEWATER_BRIDGE__PARTITIONS="4"):
         ports = json.loads(Path("data/ports.json").read_bytes())
         replay = ("agent", "replay", rooms, "--device", "house", "--time", "time", "--dir", "replay/state",
                   "--mqtt", f"mqtt://127.0.0.1:{ports['mqtt']}")  # fmt: skip

@@ -105,12 +105,12 @@ def test_guide_keeps_history_devices_jobs_alarms_and_dashboards(kafka: Kafka, pl
     open_alarms = "SELECT DISTINCT device, since FROM edgewater_alarms ORDER BY ALL"
     fleet.wait(lambda: len(plant.query(open_alarms)) == 5, "an alarm for each device")
     alarms = plant.query(open_alarms)
+    assert "shard table 1, 1 partition," in fleet.run("shards", "status", "--dir", fleet.data_dir)
     assert "nothing to move to" in fleet.run(*MIGRATE, status=1)
     stop_with_unread_records(plant)
 
     fleet.run(*BACKUP)
     plant.add_settings("\n".join(read_guide_sections(kafka.bootstrap_servers)))
-    plant.add_settings("[bridge]\npartitions = 7")
     assert "run `edgewater migrate`" in fleet.run("up", "--mqtt-port", "0", status=1)
     fleet.run(*DOCTOR)
     print(fleet.run(*MIGRATE))
@@ -121,6 +121,7 @@ def test_guide_keeps_history_devices_jobs_alarms_and_dashboards(kafka: Kafka, pl
     assert plant.read_rows()["pump", 16] == plant.read_rows("copied")["pump", 16] == 1
     plant.send("pump")
     start_and_check(plant)
+    assert "shard table 1, 4 partitions" in fleet.run("shards", "status")
     assert "is in use by process" in fleet.run(*MIGRATE, status=1)
     assert plant.query("FROM edgewater_dashboards") == dashboards
     assert plant.query(open_alarms) == alarms
@@ -141,9 +142,10 @@ def test_log_and_lake_move_separately_after_mistakes(tls_kafka: SecuredKafka, pl
     fleet = plant.fleet
     to_kafka, to_bucket = read_guide_sections(tls_kafka.addresses["SSL"])
     to_kafka += f'\nca_file = "{tls_kafka.ca_file}"\nmessage_bytes_max = 1000000'
+    fleet.run("shards", "add-partitions", "7", "--dir", fleet.data_dir)
     stop_with_unread_records(plant)
 
-    plant.add_settings(f"{to_kafka}\n[bridge]\npartitions = 1")
+    plant.add_settings(f"{to_kafka}\n[bridge]\npartitions = 2")
     assert "have not read the log to its end: tally" in fleet.run(*MIGRATE, "server.py", status=1)
     assert "may have rows that the tables lack" in fleet.run("up", "--mqtt-port", "0", status=1)
     fleet.run(*MIGRATE)

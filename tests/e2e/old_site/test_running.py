@@ -43,7 +43,7 @@ def test_doctor_is_content_knows_the_retention_and_raises_no_alert(running):
 
 def test_shards_status_has_nothing_to_move(running):
     output = running.run("shards", "status", "--bootstrap-servers", f"127.0.0.1:{running.read_port('log')}").stdout
-    assert "4 partitions, 0 shards to be moved" in output
+    assert "1 partition, 0 shards to be moved" in output
 
 
 def test_cluster_status_has_the_workers_of_the_steps(running):

@@ -24,6 +24,8 @@ from tests.support.wait import DEADLINE_S, until
 DEVICES = 200
 BATCH_ROWS = 10
 PARTITIONS = 4
+SETTINGS = f"[project]\njobs = {{jobs}}\n\n[bridge]\npartitions = {PARTITIONS}\n"
+"""The partitions exist from the start, because a stateless step can divide only a backlog that is spread over them."""
 JOB = """
 import os, time
 from edgewater import Job
@@ -103,7 +105,7 @@ class ScoringSite:
     def save_job(self, kinds: Sequence[str], processes: int, *, row_cpu_s: float = 0.0, factor: int = 1) -> None:
         head = JOB.format(folder=self.folder, processes=processes, row_cpu_s=row_cpu_s, factor=factor)
         (self.folder / "scoring.py").write_text(head + "".join(STEPS[kind] for kind in kinds))
-        (self.folder / "edgewater.toml").write_text('[project]\njobs = ["scoring.py"]\n')
+        (self.folder / "edgewater.toml").write_text(SETTINGS.format(jobs=["scoring.py"]))
 
     def count(self, table: str) -> int:
         snapshot = self._lake.snapshot()
@@ -120,7 +122,7 @@ class ScoringSite:
 @contextmanager
 def run_scoring_site(folder: Path) -> Iterator[ScoringSite]:
     """Run `up` in `folder`, at first without a job."""
-    (folder / "edgewater.toml").write_text("[project]\njobs = []\n")
+    (folder / "edgewater.toml").write_text(SETTINGS.format(jobs=[]))
     output = folder / "up.log"
     command = edgewater("up", "--config", "edgewater.toml", "--dir", "data", "--mqtt-port", "0", "--http-port", "0")
     with output.open("wb") as log:  # A forked process would hide the time that a job needs to start.

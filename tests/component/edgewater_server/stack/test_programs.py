@@ -8,6 +8,7 @@ import pytest
 
 from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
+from edgewater.status.ingest import BridgeStatus
 from edgewater.status.jobs import WorkerStatus
 from edgewater.system.processes.own_command import edgewater_command
 from edgewater.system.shared_files.last_good_files import copy_path
@@ -24,6 +25,10 @@ FUNCTION = "from edgewater import every\n@every(1)\ndef measure():\n    return 1
 JOB = 'from edgewater import Job\njob = Job("hot")\n@job.step(stream="readings", table="hot")\ndef step(rows): ...\n'
 
 
+def make_bridge_status(table: int, shard_counts: list[int]) -> BridgeStatus:
+    return BridgeStatus(table=table, partitions=[{"shards": count} for count in shard_counts])
+
+
 class Project:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         for name, text in {"a.py": FUNCTION, "b.py": FUNCTION, "means.sql": "SELECT 1"}.items():
@@ -31,7 +36,7 @@ class Project:
         self.list_files()
         self.out = io.StringIO()
         self.functions = [make_function_entry()]
-        self.workers: dict[str, WorkerStatus] = {}
+        self.workers: dict[str, Status] = {}
         self.spawned: list[str] = []
         options = apply_project(UpOptions(config=Path("edgewater.toml"), device="pi", http_port=0))
         self.up = UpCommand(options, self.out)
@@ -103,10 +108,15 @@ def test_further_processes_follow_the_first_through_an_edit_and_a_removal(projec
         project.up._programs.poll()
         return [*project.running]
 
-    project.workers["worker"] = WorkerStatus(partitions={"0": {}, "1": {}, "2": {}})
     project.run("means.sql")
+    assert report(8) == ["worker-means"]
+    project.workers["bridge"] = make_bridge_status(1, [86, 85, 85])
     assert report(8) == ["worker-means", "worker-means+2", "worker-means+3"]
     assert "has processes=8, but runs in 3" in project.up._reloader.warnings["means.sql"]
+
+    project.workers["bridge"] = make_bridge_status(2, [32] * 8)
+    assert report(8) == project.spawned == ["worker-means", *(f"worker-means+{number}" for number in range(2, 9))]
+    assert project.up._reloader.warnings == {}
 
     Path("means.sql").write_text("SELECT 22")
     project.wait("means.sql changed; reloading it")
@@ -118,6 +128,72 @@ def test_further_processes_follow_the_first_through_an_edit_and_a_removal(projec
 
     project.run()
     assert report(2) == []
+
+
+@pytest.fixture
+def shards_commands(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, ...]]:
+    """Provide the `shards` commands that `up` has started. They fail while the file `full` exists."""
+    commands = []
+
+    def replace_command(*words: str) -> list[str]:
+        commands.append(words)
+        return ["sh", "-c", "if [ -e full ]; then echo 'edgewater: the disk is full' >&2; exit 1; fi"]
+
+    monkeypatch.setattr("edgewater_server.stack.log_partitions.edgewater_command", replace_command)
+    return commands
+
+
+@pytest.mark.parametrize("shard_counts", [[256], [256, 0, 0, 0]], ids=["new log", "interrupted growth"])
+def test_further_processes_start_once_the_log_has_grown_despite_a_failure_and_broken_settings(
+    project: Project, shards_commands: list[tuple[str, ...]], shard_counts: list[int]
+) -> None:
+    programs, reloader = project.up._programs, project.up._reloader
+    project.workers |= {"bridge": make_bridge_status(1, shard_counts), "worker-means": WorkerStatus(processes=2)}
+    project.run("means.sql")
+    Path("edgewater.toml").write_text("[broken")
+    Path("full").touch()
+    until(lambda: (programs.poll(), reloader.warnings)[1], what="the warning")
+    assert reloader.warnings["means.sql"].endswith(
+        "runs in 1 until partitions can be added to the log: the disk is full"
+    )
+
+    Path("full").unlink()
+    until(lambda: (programs.poll(), "added partitions" in project.out.getvalue())[1], what="the second attempt")
+    programs.poll()
+    assert [words[:3] for words in shards_commands] == [("shards", "add-partitions", "4")] * 2
+    assert [*project.running] == ["worker-means"]
+
+    project.workers["bridge"] = make_bridge_status(2, [64] * 4)
+    programs.poll()
+    assert ([*project.running], reloader.warnings) == (["worker-means", "worker-means+2"], {})
+
+
+@pytest.mark.parametrize(
+    ("processes", "table", "shard_counts", "setting", "running_count"),
+    [
+        pytest.param(1, 1, [256], "", 1, id="one process"),
+        pytest.param(4, 1, [256], "1", 1, id="set by the user"),
+        pytest.param(4, 1, [128, 128], "", 2, id="created with two"),
+        pytest.param(4, 2, [256, 0, 0, 0], "", 4, id="moved by hand"),
+    ],
+)
+def test_log_stays_as_it_is_unless_a_job_needs_more_than_the_default(
+    project: Project,
+    shards_commands: list[tuple[str, ...]],
+    monkeypatch: pytest.MonkeyPatch,
+    processes: int,
+    table: int,
+    shard_counts: list[int],
+    setting: str,
+    running_count: int,
+) -> None:
+    project.workers["bridge"] = make_bridge_status(table, shard_counts)
+    project.workers["worker-means"] = WorkerStatus(processes=processes)
+    if setting:
+        monkeypatch.setenv("EDGEWATER_BRIDGE__PARTITIONS", setting)
+    project.run("means.sql")
+    project.up._programs.poll()
+    assert (shards_commands, len(project.running)) == ([], running_count)
 
 
 @pytest.mark.parametrize("switched_off", [JOB.replace("@job", "# @job"), "# job = Job('hot')\n"])

@@ -2,6 +2,7 @@
 
 import io
 import os
+import re
 from pathlib import Path
 
 import msgspec
@@ -73,6 +74,23 @@ def test_a_broker_password_reaches_its_service_and_no_command_line(
         )
         assert "--mqtt" not in service.command
         assert settings.mqtt == (f"mqtt://127.0.0.1:1,{URL}" if section == "bridge" else URL)
+
+
+@pytest.mark.parametrize(
+    ("settings", "counts"),
+    [
+        ("", ["1"]),
+        ("[bridge]\npartitions = 2", []),
+        ('[kafka_client]\nbootstrap_servers = "127.0.0.1:2"', []),
+    ],
+    ids=["embedded log", "set by the user", "Kafka"],
+)
+def test_only_an_embedded_log_without_the_setting_gets_one_partition(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, settings: str, counts: list[str]
+) -> None:
+    monkeypatch.setattr("edgewater_server.stack.stack.check_external_log", lambda _configuration: None)
+    command = " ".join(services_of_up(tmp_path, settings, monkeypatch)["bridge"].command)
+    assert re.findall(r"--partitions (\d+)", command) == counts
 
 
 def test_a_lake_address_with_keys_is_rejected_before_any_service_gets_it(
