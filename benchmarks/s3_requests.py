@@ -101,7 +101,8 @@ def run_stack(folder: Path, endpoint: str, options: argparse.Namespace) -> Itera
     (folder / "boiler.py").write_text(FUNCTION.format(rate=options.rate))
     (folder / "alarms.toml").write_text(ALARMS)
     own_alarms = ALARMS if options.alarms and not options.separate else ""
-    (folder / "stack.toml").write_text(f'[worker]\nlake = "{LAKE}"\n{own_alarms}')
+    partitions = "[bridge]\npartitions = 4\n" if options.workers > 1 else ""
+    (folder / "stack.toml").write_text(f'{partitions}[worker]\nlake = "{LAKE}"\n{own_alarms}')
     up = ["up", "boiler.py", *(() if options.separate else files), "--config", "stack.toml", "--dir", "data"]
     with contextlib.ExitStack() as running:
         running.enter_context(run_on_own_machine(folder, "up", endpoint, *up, "--mqtt-port", "0", "--http-port", "0"))
