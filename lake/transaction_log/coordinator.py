@@ -14,7 +14,7 @@ Limits: once `PENDING_MAX` commits are waiting to be applied, preparing a transa
 """
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Protocol
@@ -99,8 +99,13 @@ class Coordinator:
         clock: Clock,
         holder: str,
         pauses: PollIntervals | None = None,
+        on_published: Callable[[Collection[str]], None] = lambda _: None,
     ) -> None:
-        """`pauses` sets how often the leader polls for other processes' commits. None disables polling."""
+        """`pauses` sets how often the leader polls for other processes' commits. None disables polling.
+
+        `on_published` gets the changed tables of each snapshot that this process publishes.
+        """
+        self._on_published = on_published
         self._log = log
         self._make_table = tables
         self._tables: dict[str, AppliedTable] = {}
@@ -181,6 +186,7 @@ class Coordinator:
                 with Renewal(self._renew_lease):
                     versions = group.published | self._apply_tables(group)
                 if self._publish(group.through, versions):
+                    self._on_published(group.changes.keys())
                     self._upkeep(group)
 
             with self._log_lock:

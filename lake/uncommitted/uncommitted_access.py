@@ -6,9 +6,11 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 
 from edgewater.errors import FencedError
+from edgewater.protocol.streams import MINUTES, READINGS
 from edgewater.system.clock import Clock
 from lake.stores import paths
 from lake.stores.storage import Storage
+from lake.stores.wake_ups import wake_readers
 from lake.transaction_log.coordinator import Coordinator
 from lake.transaction_log.log_state import LogState, get_columns_by_table
 from lake.transaction_log.records import Column
@@ -92,6 +94,7 @@ class UncommittedAccess:
         self.get_store().write(conformed, links, self._clock.time_us())
         if self._remote_rows is not None:
             self._remote_rows.announce()
+        wake_readers(self._storage, [*appends, MINUTES] if READINGS in appends else [*appends])
         return True
 
     def get_store(self) -> UncommittedRowStore:

@@ -28,6 +28,7 @@ from edgewater.system.processes.gc_tuning import tune_garbage_collector
 from edgewater.system.processes.stop_signals import handle_stop_signals
 from edgewater.text.escaping import log_to_stderr
 from lake.query.connection_cache import start_closing_idle_databases
+from lake.stores.wake_ups import WakeUpListener
 from stream_jobs.group_lake import GroupLake
 from stream_jobs.kafka.connection import KafkaConnection
 from stream_jobs.lake_exit import leave_lake
@@ -50,7 +51,15 @@ INTERVAL_S = 1.0
 class _HostedJob:
     """The steps of one runner process, from its `offer`."""
 
-    def __init__(self, lake: Commits, probe: LakeProbe, settings: WorkerSettings, job: str, offer: RunnerEntry) -> None:
+    def __init__(
+        self,
+        lake: Commits,
+        probe: LakeProbe,
+        wake_ups: WakeUpListener,
+        settings: WorkerSettings,
+        job: str,
+        offer: RunnerEntry,
+    ) -> None:
         from lake.names.references import Kind, Reference
         from stream_jobs.cluster.lake_digests import guard_job
 
@@ -61,7 +70,8 @@ class _HostedJob:
         self.references = [Reference(step, Kind.STREAM_TABLE, name, job) for step, name in offer["inputs"]]
         self._runner = RemoteRunner(offer)
         self._group = StepGroup(settings, offer["job_id"], probe, GroupLake(lake))
-        self.steps = start_steps(guard_job(lake, offer.get("digest", "")), settings, self._runner, self._group)
+        guarded = guard_job(lake, offer.get("digest", ""))
+        self.steps = start_steps(guarded, settings, self._runner, self._group, wake_ups)
         self.closer = threading.Thread(target=self._close, name="closing a job", daemon=True)
 
     def fields(self) -> StepsEntry:
@@ -93,11 +103,12 @@ class _EngineProcess:
         threading.Thread(target=self._read_slots, name="slots", daemon=True).start()
         lake = open_commits(self._settings.lake, polls=True)
         try:
-            self._run_engines(lake)
+            with WakeUpListener(lake.storage) as wake_ups:
+                self._run_engines(lake, wake_ups)
         finally:
             leave_lake(lake)
 
-    def _run_engines(self, lake: Commits) -> None:
+    def _run_engines(self, lake: Commits, wake_ups: WakeUpListener) -> None:
         from lake.names.watch import NameWatch
 
         from .host import SqlThreads
@@ -114,7 +125,7 @@ class _EngineProcess:
         tune_garbage_collector()
 
         while not self._stopping.is_set():
-            self._follow_runners(lake, probe)
+            self._follow_runners(lake, probe, wake_ups)
             waiting_for = probe.describe_outage() or sql.waiting_for
             status.write(
                 EngineStatus(
@@ -141,11 +152,11 @@ class _EngineProcess:
             self._slots = json.loads(line)
         self._stopping.set()
 
-    def _follow_runners(self, lake: Commits, probe: LakeProbe) -> None:
+    def _follow_runners(self, lake: Commits, probe: LakeProbe, wake_ups: WakeUpListener) -> None:
         offers = {offer["address"]: (job, offer) for job, offer in read_runner_offers(self._settings.run_dir)}
         self._close_jobs(self._jobs.keys() - offers.keys())
         for address in offers.keys() - self._jobs.keys():
-            self._jobs[address] = _HostedJob(lake, probe, self._settings, *offers[address])
+            self._jobs[address] = _HostedJob(lake, probe, wake_ups, self._settings, *offers[address])
 
     def _close_jobs(self, addresses: Collection[str]) -> None:
         self._closing = [closer for closer in self._closing if closer.is_alive()]

@@ -1,6 +1,8 @@
 """Call an engine's `step()` in a thread of its own, so that a slow query or step delays no other engine.
 
 Guarantees: no error ends the thread. After an unexpected one, the engine is created again from what the lake has.
+
+Limits: an engine without work takes its next step after INTERVAL_S, or when a local writer has changed its input.
 """
 
 import logging
@@ -11,6 +13,8 @@ from typing import Protocol
 
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.system.backoff import Backoff
+from edgewater.system.pacing import compute_period_s
+from lake.stores.wake_ups import Waiter, WakeUpListener
 
 _log = logging.getLogger("edgewater.worker")
 
@@ -27,6 +31,8 @@ class _Engine(Protocol):
 class EngineThread[E: _Engine]:
     """Runs the engine that `create` returns on the slots that `get_slots` returns, and passes it to `finish` at last.
 
+    With `wake_ups`, a change of a table that `list_inputs` returns ends the engine's pause.
+
     Attributes:
         engine: The current engine, or None until it has been created.
         waiting_for: Why the last step failed, or an empty string.
@@ -38,12 +44,18 @@ class EngineThread[E: _Engine]:
         create: Callable[[], E],
         get_slots: Callable[[], Collection[int]],
         finish: Callable[[E], None],
+        wake_ups: WakeUpListener | None = None,
+        list_inputs: Callable[[E], Collection[str]] = lambda _: (),
     ) -> None:
         self.engine: E | None = None
         self.waiting_for = ""
         self._create = create
         self._get_slots = get_slots
         self._finish = finish
+        self._list_inputs = list_inputs
+        self._waiter = Waiter()
+        if wake_ups is not None:
+            wake_ups.add(self._waiter)
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
@@ -51,6 +63,7 @@ class EngineThread[E: _Engine]:
     def stop(self) -> None:
         """Ask the thread to end after the current step."""
         self._stopping.set()
+        self._waiter.wake()
 
     def join(self, deadline_s: float) -> bool:
         """Wait for the thread until the monotonic time `deadline_s`, and return True if it has ended."""
@@ -60,21 +73,23 @@ class EngineThread[E: _Engine]:
     def _run(self) -> None:
         backoff = Backoff(INTERVAL_S, _RETRY_MAX_S)
         while not self._stopping.is_set():
+            started_s = time.monotonic()
             try:
-                delay_s = 0.0 if self._step() else INTERVAL_S
+                has_more = self._step()
             except (RetryError, OSError) as error:
                 if not self._stopping.is_set():  # Stopping ends the wait of a step with this error.
                     self._report(f"the lake: {error}", with_traceback=False)
-                delay_s = INTERVAL_S
+                self._stopping.wait(INTERVAL_S)
             except Exception as error:  # noqa: BLE001 - the other engines of this process must continue
                 is_bug = not isinstance(error, EdgewaterError)
                 self._report(f"a fix of {type(error).__name__}: {error}", with_traceback=is_bug)
                 self.engine = None  # The next step creates a new engine.
-                delay_s = backoff.next_s()
+                self._stopping.wait(backoff.next_s())
             else:
                 self.waiting_for = ""
                 backoff.reset()
-            self._stopping.wait(delay_s)
+                if not has_more:
+                    self._wait_for_input(started_s)
 
         try:
             if self.engine is not None:
@@ -85,7 +100,16 @@ class EngineThread[E: _Engine]:
     def _step(self) -> bool:
         engine = self.engine = self.engine or self._create()
         engine.slots = self._get_slots()
-        return engine.step()
+        self._waiter.clear()
+        has_more = engine.step()
+        self._waiter.watch(self._list_inputs(engine))
+        return has_more
+
+    def _wait_for_input(self, started_s: float) -> None:
+        """Rest in proportion to the last step even after a wake-up, so that frequent writes are taken together."""
+        rested_s = started_s + compute_period_s(time.monotonic() - started_s, INTERVAL_S)
+        if not self._stopping.is_set() and self._waiter.wait(INTERVAL_S):
+            self._stopping.wait(rested_s - time.monotonic())
 
     def _report(self, reason: str, *, with_traceback: bool) -> None:
         if reason != self.waiting_for:

@@ -3,6 +3,7 @@
 import threading
 import time
 from collections.abc import Callable, Collection
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ from edgewater.status.jobs import StepsEntry
 from edgewater.system.clock import SystemClock
 from lake.commits import Commits
 from lake.query.engine import QueryLimits
+from lake.stores.wake_ups import WakeUpListener
 from stream_jobs.engine.slow_tables import SLOW_S, SlowTables
 from stream_jobs.engine.sql_engine import SqlEngine, build_refresh_limits
 from stream_jobs.engine.steps.local_runner import LocalRunner
@@ -42,7 +44,8 @@ def _get_limits(settings: WorkerSettings) -> QueryLimits:
 class SqlThreads:
     """Refreshes the stored and final tables of the job with the id `job`, or of all jobs.
 
-    Slow tables get a second thread, so that they do not delay the others.
+    Slow tables get a second thread, so that they do not delay the others. Writers wake neither, because these
+    tables are refreshed when their time has come.
     """
 
     def __init__(
@@ -89,7 +92,7 @@ class SqlThreads:
 
 
 def start_steps(
-    lake: Commits, settings: WorkerSettings, runner: StepRunner, group: StepGroup
+    lake: Commits, settings: WorkerSettings, runner: StepRunner, group: StepGroup, wake_ups: WakeUpListener
 ) -> EngineThread[StepEngine]:
     """Start running the steps of `runner` on the slots that `group` assigns."""
     tracker = _track_watermark(lake, settings)
@@ -111,7 +114,8 @@ def start_steps(
         engine.close()
         tracker.close()
 
-    return EngineThread(f"job {runner.describe().name}", create, group.get_slots, finish)
+    name = f"job {runner.describe().name}"
+    return EngineThread(name, create, group.get_slots, finish, wake_ups, StepEngine.list_input_tables)
 
 
 def get_step_fields(steps: EngineThread[StepEngine]) -> StepsEntry:
@@ -134,7 +138,11 @@ class OwnEngine:
         self._group = StepGroup(settings, job_id, self._probe, GroupLake(lake))
         self._stopping = threading.Event()
         runner = LocalRunner(job, self._stopping.is_set)
-        self._steps = start_steps(lake, settings, runner, self._group) if job.stateful_steps else None
+        self._steps: EngineThread[StepEngine] | None = None
+        self._cleanup = ExitStack()
+        if job.stateful_steps:
+            wake_ups = self._cleanup.enter_context(WakeUpListener(lake.storage))
+            self._steps = start_steps(lake, settings, runner, self._group, wake_ups)
         has_sql = any(query.is_materialized for query in job.queries.values())
         self._sql = SqlThreads(lake, settings, self._get_sql_slots, job_id) if has_sql else None
         self._watch = TableWatch(lake, SystemClock(), job_id)
@@ -166,6 +174,7 @@ class OwnEngine:
         deadline_s = time.monotonic() + STOP_TIMEOUT_S
         for thread in threads:
             thread.join(deadline_s)
+        self._cleanup.close()
         self._group.close()
 
     def _get_sql_slots(self) -> Collection[int]:

@@ -371,6 +371,10 @@ class CallQueue:
                 tracked.is_started = True
                 self._start(tracked.attempt)
 
+    def has_attempts(self) -> bool:
+        """Return True if an attempt is running, or its result has not been collected."""
+        return any(not item.is_collected for item in self._attempts.values())
+
     def has_finished_attempts(self) -> bool:
         """Return True if `update()` has a result to collect."""
         return any(item.attempt.result is not None and not item.is_collected for item in self._attempts.values())

@@ -72,6 +72,10 @@ class ControlSender:
         until_s = attempt.deadline_s if attempt else self._blocked_until_s.get(key, -math.inf)
         self._held_until_s = max(self._held_until_s, until_s)
 
+    def has_attempts(self) -> bool:
+        """Return True if an attempt or a check is running, or its result has not been collected."""
+        return bool(self._attempts or self._checks)
+
     def has_results(self) -> bool:
         """Return True if `collect()` has something to apply."""
         return any(item.result.done() for items in (self._attempts, self._checks) for item in items.values())

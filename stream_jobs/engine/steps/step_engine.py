@@ -77,6 +77,7 @@ class StepEngine:
         self._slots: frozenset[int] = frozenset()
         self._shares: dict[StepDescription, list[StepShare]] = {}
         self._schemas: dict[str, dict[Plan, pa.Schema]] = {}
+        self._inputs: dict[StepDescription, list[str]] = {}
         self._reruns = EditReruns(lake, clock, runner, journal_dir)
         self._reads = get_shared_reads(lake)
         self._watermark_us: int | None = None
@@ -105,6 +106,7 @@ class StepEngine:
 
         job = self._runner.describe()
         self._shares = {step: shares for step, shares in self._shares.items() if step in job.steps}
+        self._inputs = {step: tables for step, tables in self._inputs.items() if step in job.steps}
         self._lake.publish()  # The process that committed last may have died.
         self._reads.drop_old()
         if not slots:
@@ -131,6 +133,10 @@ class StepEngine:
                 if is_busy:
                     snapshot = None  # The next step may read or rewrite what this one has committed.
         return has_more
+
+    def list_input_tables(self) -> set[str]:
+        """Return the tables that the steps read, also through views, as of their last turns."""
+        return {table for tables in self._inputs.values() for table in tables}
 
     def close(self) -> None:
         """Commit all results and a checkpoint of every changed key. The engine can be used again afterwards."""
@@ -197,7 +203,8 @@ class StepEngine:
         self._commit_abandoned_results(snapshot, step, shares)
 
         source = StepInput(snapshot, step, self._limits, self._schemas.setdefault(step.id, {}), self._reads)
-        retentions = read_retentions(snapshot.progress, source.plan.tables, self._retention_s)
+        tables = self._inputs[step] = source.plan.tables
+        retentions = read_retentions(snapshot.progress, tables, self._retention_s)
         check_step_input(step, source.plan, retentions)
         if source.plan.missing:
             return False  # Its input does not exist yet.

@@ -19,10 +19,13 @@ from lake.devices.erasure import erase_device
 from lake.devices.registry import update_registry
 from lake.refresh.dropping import drop_table
 from lake.snapshots.internal_snapshot import InternalSnapshot
+from lake.stores.wake_ups import Waiter, WakeUpListener
 from lake.tables.schema import READINGS
 from stream_jobs.jobs.state_store import StateTakenError
+from tests.support.data.lake_rows import readings
 from tests.support.fakes.ingest_status import build_ingest_status
 from tests.support.fakes.probe_plant import START
+from tests.support.wait import DEADLINE_S
 
 PUMP = """
 [[calls]]
@@ -343,3 +346,28 @@ def test_pattern_follows_devices_up_to_its_limit(site, monkeypatch):
     erase_device(site.lake, "plug-2", site.clock)
     site.run(1, 1)
     assert [view.device for view in list_controls(site.lake.snapshot())] == ["plug-3"]
+
+
+def test_request_and_reading_wake_the_service(site):
+    site.start(PUMP + LOW)
+    waiter = Waiter()
+    waiter.watch(site.service.list_input_tables())
+    with WakeUpListener(site.lake.storage) as listener:
+        listener.add(waiter)
+        site.submit("on")
+        assert waiter.wait(DEADLINE_S)
+
+        site.lake.write({"readings": readings(1)})
+        assert waiter.wait(DEADLINE_S)
+
+
+def test_service_has_an_attempt_until_it_has_collected_the_result_of_a_command(site):
+    site.start(PUMP)
+    site.run(60, 0, 0)
+    site.submit("on")
+    site.run(0)
+    assert site.sent[-1] == "on"
+    assert site.service.has_attempts()
+
+    site.run(0, 0)
+    assert not site.service.has_attempts()

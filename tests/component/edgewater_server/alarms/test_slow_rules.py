@@ -10,12 +10,14 @@ from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import SystemClock
 from edgewater_server.alarms import process, service
 from edgewater_server.alarms.definition.rules_file import RulesFile
+from edgewater_server.alarms.pass_pause import PassPause
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.standby.links import AlarmLinks
 from edgewater_server.alarms.standby.ownership import FileOwnership
 from lake.devices.registry import update_registry
 from lake.query.errors import QueryCancelledError
 from lake.snapshots.internal_snapshot import InternalSnapshot
+from lake.stores.wake_ups import Waiter
 from stream_jobs.jobs.state_store import StateTakenError
 from stream_jobs.lake_probe import LakeProbe
 from tests.component.edgewater_server.alarms.test_late_rows import Site
@@ -112,7 +114,7 @@ def test_process_raises_other_alarms_during_a_query_and_cancels_it_at_its_end(si
     ownership = FileOwnership(site.folder)
     alarms = process._AlarmProcess(
         RulesFile(site.file, SystemClock()), site.folder, site.lake, ownership, StatusFile(None, "alarms"), stopping,
-        links=AlarmLinks(LakeProbe(site.lake.storage)),
+        links=AlarmLinks(LakeProbe(site.lake.storage)), pause=PassPause(stopping, Waiter(), is_woken=False),
     )  # fmt: skip
     loop = threading.Thread(target=alarms.run)
     loop.start()

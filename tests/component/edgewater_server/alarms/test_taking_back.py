@@ -15,6 +15,7 @@ from edgewater_server.alarms.controls.transport import SendOutcome, SendResult
 from edgewater_server.alarms.definition.message_fields import format_topic
 from edgewater_server.alarms.definition.rules_file import RulesFile
 from edgewater_server.alarms.delivery.delivery_queue import NotificationSender
+from edgewater_server.alarms.pass_pause import PassPause
 from edgewater_server.alarms.receivers.notification import SENT
 from edgewater_server.alarms.receivers.payloads import build_payload
 from edgewater_server.alarms.saved_state import mark_restored
@@ -23,6 +24,7 @@ from edgewater_server.alarms.standby.handover import WAIT_MAX_S, Handover
 from edgewater_server.alarms.standby.links import AlarmLinks
 from edgewater_server.alarms.standby.ownership import Role
 from lake.commits import open_commits
+from lake.stores.wake_ups import Waiter
 from lake.tables.schema import READINGS
 from stream_jobs.lake_probe import LakeProbe
 from tests.support.fakes.ingest_status import build_ingest_status
@@ -230,6 +232,7 @@ def test_new_owner_stays_if_the_old_one_began_its_term_only_during_the_handover(
         StatusFile(None, "alarms"),
         stopping,
         links=AlarmLinks(LakeProbe(hosts.lake.storage)),
+        pause=PassPause(stopping, Waiter(), is_woken=False),
     )
     loop = threading.Thread(target=alarms.run)
     loop.start()

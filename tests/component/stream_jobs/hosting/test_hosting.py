@@ -24,6 +24,7 @@ from edgewater_server.status.report import build_status_report
 from lake.commits import Commits, open_commits
 from lake.refresh.stored_tables import StoredTable
 from lake.snapshots.internal_snapshot import InternalSnapshot
+from lake.stores.wake_ups import Waiter, WakeUpListener
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.slow_tables import SLOW_S
 from stream_jobs.engine.sql_engine import SqlEngine
@@ -105,6 +106,33 @@ def test_engine_is_kept_after_an_outage_and_replaced_after_a_bug(monkeypatch: py
     thread.stop()
     until(lambda: finished)
     assert (broken.step.call_count, sound.slots, finished) == (2, [3], [sound])
+
+
+def test_new_rows_and_a_stop_end_the_pause_of_steps(lake: Commits, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(engine_thread, "INTERVAL_S", 10 * DEADLINE_S)
+    monkeypatch.setattr(engine_thread, "compute_period_s", lambda *_: 0.0)
+    is_paused = threading.Event()
+    wait = Waiter.wait
+
+    def note_pause(waiter: Waiter, timeout_s: float) -> bool:
+        if timeout_s:
+            is_paused.set()
+        return wait(waiter, timeout_s)
+
+    monkeypatch.setattr(Waiter, "wait", note_pause)
+    job = build_changes_job()
+    register_job(lake, job)
+    settings = WorkerSettings(bootstrap_servers=f"127.0.0.1:{free_port()}")
+    with WakeUpListener(lake.storage) as wake_ups:
+        steps = host.start_steps(lake, settings, LocalRunner(job), Mock(get_slots=lambda: range(16)), wake_ups)
+        try:
+            assert is_paused.wait(DEADLINE_S)
+            keys = steps.engine.fields()["keys"]
+            lake.write({"readings": table_of([rows_of(random.Random(1), 1)[0] | {"device": "new"}])})
+            until(lambda: steps.engine.fields()["keys"] == keys + 1, what="the new key")
+        finally:
+            steps.stop()
+        assert steps.join(time.monotonic() + DEADLINE_S)
 
 
 def test_engine_process_runs_only_while_the_catalog_has_work_for_it(
