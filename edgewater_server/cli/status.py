@@ -80,7 +80,7 @@ def _show_status(arguments: argparse.Namespace, before: StackObservation, interv
     if any(before.alive.values()):
         time.sleep(max(SAMPLE_S, interval_min_s))
     while True:
-        now = observe_stack(arguments.dir, lake)
+        now = observe_stack(arguments.dir, lake, with_memory=True)
         document = build_status_report(now, before)
         _print_status(document, as_json=arguments.json, again=arguments.watch)
         if not arguments.watch:

@@ -75,18 +75,21 @@ def read_status_files(directory: Path) -> tuple[dict[str, Status], dict[str, boo
     return files, {name: status.is_writer_alive() for name, status in files.items() if status.pid > 0}
 
 
-def observe_stack(directory: Path, read_lake_stats: Callable[[], LakeStats] | None = None) -> StackObservation:
+def observe_stack(
+    directory: Path, read_lake_stats: Callable[[], LakeStats] | None = None, *, with_memory: bool = False
+) -> StackObservation:
     """Read the current state of the stack in `directory`. Raise StopError if there is no stack.
 
     If the process follows a cluster, its services are included, and the directory need not exist. The lake is read
-    only if `read_lake_stats` is given.
+    only if `read_lake_stats` is given, and the memory of local processes is measured only `with_memory`.
     """
     if (source := REMOTE_SOURCES.get(directory)) is None:
-        return _observe_directory(directory, read_lake_stats)
+        return _observe_directory(directory, read_lake_stats, with_memory=with_memory)
     source.wait_until_ready()
     lake: LakeStats = {} if read_lake_stats is None else read_lake_stats()
     if (directory / "run").is_dir():
-        return source.merge(_add_membership(_observe_directory(directory, lambda: lake), directory))
+        local = _observe_directory(directory, lambda: lake, with_memory=with_memory)
+        return source.merge(_add_membership(local, directory))
     return source.merge(StackObservation(str(directory), time.time(), {}, {}, {}, lake))
 
 
@@ -108,7 +111,9 @@ def observe_services(directory: Path) -> StackObservation:
     return StackObservation(str(directory), time.time(), files, alive, {}, {})
 
 
-def _observe_directory(directory: Path, read_lake_stats: Callable[[], LakeStats] | None = None) -> StackObservation:
+def _observe_directory(
+    directory: Path, read_lake_stats: Callable[[], LakeStats] | None, *, with_memory: bool
+) -> StackObservation:
     run_dir = directory / "run"
     if not run_dir.is_dir():
         reason = "does not exist" if not directory.exists() else "holds no stack (it has no run/)"
@@ -119,7 +124,7 @@ def _observe_directory(directory: Path, read_lake_stats: Callable[[], LakeStats]
         time.time(),
         files,
         alive,
-        _measure_memory(files, alive),
+        _measure_memory(files, alive) if with_memory else {},
         {} if read_lake_stats is None else read_lake_stats(),
         _measure_stack_disks(directory, files),
     )

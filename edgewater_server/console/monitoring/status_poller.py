@@ -65,7 +65,7 @@ class StatusPoller:
         """Read the status files, and update the status document and the overview."""
         with self._lock:
             try:
-                sample = observe_stack(self.directory, self._get_recent_lake_stats)
+                sample = observe_stack(self.directory, self._get_recent_lake_stats, with_memory=True)
             except StopError as error:
                 self._document = None
                 self._overview = {

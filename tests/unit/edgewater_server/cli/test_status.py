@@ -39,12 +39,13 @@ def test_status_reports_oversized_truncated_and_foreign_files(tmp_path: Path) ->
     (run / "deep.json").write_text("[" * 100_000)
     (run / "odd.json").write_text('{"pid": true, "at": "x"}')
     (run / "minus.json").write_text('{"pid": -1, "at": 1.0}')
-    found = observe_stack(tmp_path)
+    found = observe_stack(tmp_path, with_memory=True)
     problems = build_status_report(found, None)["problem_details"]
     unreadable = [problem["part"] for problem in problems if problem["key"].endswith(":unreadable")]
     assert unreadable == ["cut", "deep", "large", "list", "odd"]
     assert found.alive == {"log": True}
     assert (found.memory_bytes["log"] or 0) > 0
+    assert not observe_stack(tmp_path).memory_bytes
 
 
 def test_status_json_has_stable_keys_and_reports_a_missing_lake(
