@@ -11,6 +11,7 @@ from edgewater.system.clock import Clock
 from edgewater.text.units import format_duration
 from lake.commits import Commits
 from lake.derived.status import list_notes
+from lake.snapshots.internal_snapshot import InternalSnapshot
 from stream_jobs.engine.steps.status import describe_dominant_key
 from stream_jobs.engine.table_status import TableDescription, describe_tables
 from stream_jobs.jobs.final_definitions import get_final_s
@@ -18,6 +19,8 @@ from stream_jobs.jobs.final_definitions import get_final_s
 _log = logging.getLogger("edgewater.worker")
 
 INTERVAL_S = 2.0
+_INTERVAL_MAX_S = 5 * INTERVAL_S
+"""Without a transaction, only time and uncommitted rows can change a description, and neither is urgent."""
 FAR_BEHIND_S = 900.0
 """A stored table is reported if it has been behind for this long without catching up once."""
 _CPU_SHARE = 0.01
@@ -52,11 +55,23 @@ class TableWatch(PeriodicCheck):
         self._clock = clock
         self._job = job
         self._behind_since: dict[tuple[str, object], float] = {}
+        self._described_transaction: int | None = None
+        self._due_s = 0.0
         super().__init__("describe the tables of jobs", INTERVAL_S, _log)
 
     def _check_once(self) -> None:
+        now_s = self._clock.monotonic_s()
+        if now_s < self._due_s and self._lake.snapshot(held=False).transaction == self._described_transaction:
+            return
+
+        snapshot = self._lake.snapshot(merged=False)
+        self._describe_all(snapshot)
+        self._described_transaction = snapshot.transaction
+        self._due_s = now_s + _INTERVAL_MAX_S
+
+    def _describe_all(self, snapshot: InternalSnapshot) -> None:
         started_s = time.thread_time()
-        descriptions = describe_tables(self._lake.snapshot(merged=False))
+        descriptions = describe_tables(snapshot)
         earlier, self._behind_since = self._behind_since, {}
         descriptions = [table for table in descriptions if self._job in (None, table.entry.job)]
         self.notices = [*_list_notices(descriptions)][:NOTICES_MAX]
@@ -69,7 +84,7 @@ class TableWatch(PeriodicCheck):
         self.tables = sorted(tables, key=lambda table: (not table["problem"], not table["notes"]))[:TABLES_MAX]
 
         cpu_s = time.thread_time() - started_s
-        self._interval_s = min(5 * INTERVAL_S, max(INTERVAL_S, cpu_s / _CPU_SHARE))
+        self._interval_s = min(_INTERVAL_MAX_S, max(INTERVAL_S, cpu_s / _CPU_SHARE))
 
     def _describe(self, table: TableDescription, earlier: dict[tuple[str, object], float]) -> DerivedTableEntry:
         entry = table.entry

@@ -31,7 +31,7 @@ from stream_jobs.engine.sql_engine import SqlEngine
 from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.protocol import RunRequest
 from stream_jobs.engine.steps.step_engine import StepEngine
-from stream_jobs.hosting import engine_thread, host, launcher
+from stream_jobs.hosting import engine_thread, host, launcher, table_watch
 from stream_jobs.hosting.runner_socket import RemoteRunner, RunnerServer
 from stream_jobs.hosting.shared_engine import SharedEngine
 from stream_jobs.hosting.status_files import list_table_failures
@@ -200,6 +200,21 @@ def test_status_warns_of_a_table_that_is_far_behind_until_it_is_refreshed(lake: 
     engine = SqlEngine(lake, clock)
     until(lambda: not engine.step())
     assert report_tables(watch, tmp_path) == ([], [])
+
+
+def test_tables_are_described_again_only_after_a_transaction_or_a_while(
+    lake: Commits, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(table_watch, "describe_tables", describe := Mock(wraps=table_watch.describe_tables))
+    watch = TableWatch(lake, clock := ManualClock(), None)
+    counts = []
+    for change in (lambda: None, lambda: clock.advance(9), lambda: register_sums(lake), lambda: clock.advance(10)):
+        change()
+        watch.check()
+        counts.append(describe.call_count)
+
+    assert counts == [1, 1, 2, 3]
+    assert [table["table"] for table in watch.tables] == ["sums"]
 
 
 def test_status_names_a_failing_table_once(lake: Commits, tmp_path: Path) -> None:
