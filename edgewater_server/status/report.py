@@ -47,6 +47,14 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
     Each process writes a status file under its own name. The file "up" belongs to `edgewater up`, and lists the
     services that it supervises.
     """
+    document = describe_services(now, before)
+    for condition in find_conditions(now, document):
+        _add_condition(document, condition)
+    return document
+
+
+def describe_services(now: StackObservation, before: StackObservation | None) -> StatusReport:
+    """Return the report without any condition, for a caller that needs none, or finds them itself."""
     stack, running = _find_stack(now)
     processes = _describe_processes(now, stack, running=running)
     statuses = {process["name"]: now.files[process["name"]] for process in processes if process["name"] in now.files}
@@ -55,7 +63,7 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
     def select[S: Status](status_type: type[S]) -> list[tuple[str, S]]:
         return [(name, status) for name, status in statuses.items() if isinstance(status, status_type)]
 
-    document: StatusReport = {
+    return {
         "directory": now.directory,
         "at": now.at_s,
         "ok": True,
@@ -85,9 +93,6 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
         "deployment_problems": _collect_deployment_problems(now),
         "upkeep": _describe_maintenance(now),
     }
-    for condition in find_conditions(now, document):
-        _add_condition(document, condition)
-    return document
 
 
 def find_conditions(now: StackObservation, document: StatusReport) -> list[Condition]:

@@ -14,7 +14,7 @@ from edgewater_server.status.device_stats import DevicePresence, PresenceList, r
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.problem_list import ProblemList, list_all_problems
 from edgewater_server.status.reader import observe_stack
-from edgewater_server.status.report import build_status_report
+from edgewater_server.status.report import describe_services
 from edgewater_server.status.report_types import (
     BridgeStats,
     PartitionProgress,
@@ -64,7 +64,7 @@ StatusSource = Callable[[bool], IngestStatus]
 def read_ingest_status(directory: Path, needs_devices: bool) -> IngestStatus:
     """Return the stack's status. The devices are listed only if `needs_devices` is true."""
     stack = observe_stack(directory)
-    report = build_status_report(stack, None)
+    report = describe_services(stack, None)
     running = {process["name"] for process in report["processes"] if process["state"] == "running"}
     partitions = {}
     for worker in report["workers"]:

@@ -7,7 +7,7 @@ from collections import deque
 
 from edgewater.status.services import HistoryEntry
 from edgewater_server.status.observation import StackObservation
-from edgewater_server.status.report import build_status_report
+from edgewater_server.status.report import describe_services
 
 from .overview import get_row_rates
 
@@ -32,7 +32,7 @@ class OverviewHistory:
         if self._last_point is None:
             self._last_point = observation
         elif abs(observation.at_s - self._last_point.at_s) >= INTERVAL_S:
-            self.rates.append(get_row_rates(build_status_report(observation, self._last_point)))
+            self.rates.append(get_row_rates(describe_services(observation, self._last_point)))
             self._last_point = observation
 
     def to_json(self) -> HistoryEntry:
