@@ -77,6 +77,8 @@ _log = logging.getLogger("edgewater.worker")
 _MARGIN_S = 5.0
 """How much longer a request may take than a rebalance, during which Kafka holds back its answer to a join."""
 _FETCH_WAIT_MS = 1500
+_FETCHER_PAUSE_MS = 2000
+"""A response, a seek, a rebalance or a consumed record wakes aiokafka's fetcher, so its timer is only a fallback."""
 
 
 class RecordSink(Protocol):
@@ -125,6 +127,7 @@ class _CountingThread(AIOKafkaConsumerThread):  # type: ignore[misc,unused-ignor
             auto_offset_reset=settings.consumer_auto_offset_reset,
             max_partition_fetch_bytes=settings.consumer_max_fetch_size,
             fetch_max_wait_ms=_FETCH_WAIT_MS,
+            consumer_timeout_ms=_FETCHER_PAUSE_MS,
             check_crcs=settings.broker_check_crcs,
             **credentials_to_aiokafka_auth(settings.broker_credentials, settings.ssl_context),
         )
