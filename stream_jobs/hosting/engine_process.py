@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 from edgewater.errors import EdgewaterError
 from edgewater.status.jobs import EngineStatus, RunnerEntry, StepsEntry
 from edgewater.status.service_environment import apply_log_format
-from edgewater.status.status_file import StatusFile
+from edgewater.status.status_file import StatusFile, StatusPace
 from edgewater.system.clock import SystemClock
 from edgewater.system.operating_system import set_orphan_signal
 from edgewater.system.processes.gc_tuning import tune_garbage_collector
@@ -124,20 +124,21 @@ class _EngineProcess:
         names.start()
         tune_garbage_collector()
 
+        pace = StatusPace()
         while not self._stopping.is_set():
             self._follow_runners(lake, probe, wake_ups)
             waiting_for = probe.describe_outage() or sql.waiting_for
-            status.write(
-                EngineStatus(
-                    state="waiting" if waiting_for else "running",
-                    waiting_for=waiting_for,
-                    slots=self._slots,
-                    jobs={address: job.fields() for address, job in self._jobs.items()},
-                    tables=tables.tables,
-                    notices=tables.notices,
-                    **names.fields(),
-                )
+            current = EngineStatus(
+                state="waiting" if waiting_for else "running",
+                waiting_for=waiting_for,
+                slots=self._slots,
+                jobs={address: job.fields() for address, job in self._jobs.items()},
+                tables=tables.tables,
+                notices=tables.notices,
+                **names.fields(),
             )
+            if pace.take_turn(current, time.monotonic()):
+                status.write(current)
             self._stopping.wait(INTERVAL_S)
 
         deadline_s = time.monotonic() + STOP_TIMEOUT_S
