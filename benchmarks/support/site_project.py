@@ -16,6 +16,7 @@ from benchmarks.support.memory_limit import MemoryGroup
 from benchmarks.support.site_load import Browser, Sensors, repeat_in_background
 from edgewater.status.status_file import read_status
 from edgewater_server.status.reader import read_status_files
+from tests.support.services.template import find_template
 from tests.support.wait import DEADLINE_S, until
 
 THIS_CODE = "this code"
@@ -140,9 +141,11 @@ class Project:
         return {service["name"]: service["restarts"] for service in status["services"]}
 
     def name_processes(self) -> dict[int, str]:
-        """Return the shortest name under which each process reports its status."""
+        """Return the shortest name under which each process reports its status. The template has no status."""
         statuses, _ = read_status_files(self.data)
-        return {statuses[name].pid: name for name in sorted(statuses, key=len, reverse=True)}
+        names = {statuses[name].pid: name for name in sorted(statuses, key=len, reverse=True)}
+        template = find_template(statuses["up"].pid)
+        return names if template is None else names | {template: "template"}
 
 
 def write_site_files(folder: Path, *, has_history: bool) -> None:

@@ -28,19 +28,30 @@ def _parse_spec(text: str) -> tuple[str, int]:
     return name, int(count or "1")
 
 
-_VARIABLE = os.environ.get("EDGEWATER_CRASH_POINT", "")
-_FILE = Path(_VARIABLE[1:]) if _VARIABLE.startswith("@") else None
-_spec = "" if _FILE else _VARIABLE
-_name, _passes_left = _parse_spec(_spec)
+_variable = _spec = _name = ""
+_file: Path | None = None
+_passes_left = 0
+
+
+def arm_from_environment() -> None:
+    """Read EDGEWATER_CRASH_POINT. A fork that has got another environment must call this again."""
+    global _variable, _file, _spec, _name, _passes_left  # noqa: PLW0603 - the state is deliberately per process
+    _variable = os.environ.get("EDGEWATER_CRASH_POINT", "")
+    _file = Path(_variable[1:]) if _variable.startswith("@") else None
+    _spec = "" if _file else _variable
+    _name, _passes_left = _parse_spec(_spec)
+
+
+arm_from_environment()
 
 
 def crash_point(name: str) -> None:
     """Kill this process if EDGEWATER_CRASH_POINT names this point and this is the n-th time it is reached."""
-    global _passes_left  # noqa: PLW0603 - the counter is deliberately per process
-    if not _VARIABLE:
+    global _passes_left  # noqa: PLW0603 - as above
+    if not _variable:
         return
-    if _FILE is not None:
-        _rearm_from_file(_FILE)
+    if _file is not None:
+        _rearm_from_file(_file)
     if name != _name:
         return
     _passes_left -= 1

@@ -7,6 +7,8 @@ An optional child is retried forever, at most RETRY_MAX_S apart, and `Service.fa
 child while a disk lacks space, because stopping the others would lose what they hold in memory, and one that its
 partners on other machines refuse, because they may be the ones that are wrong.
 
+After `start_template()`, the children with `is_forked` are copies of a template process where that is possible.
+
 Guarantees: the children are signaled when the supervisor dies, even by `kill -9`. Every service also
 recovers from `kill -9` by itself, so data safety does not depend on this module.
 
@@ -26,7 +28,7 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
@@ -41,10 +43,13 @@ from edgewater.status.decoding import load_status
 from edgewater.status.status_file import remove_status
 from edgewater.system.backoff import Backoff
 from edgewater.system.error_messages import make_printable
-from edgewater.system.operating_system import prepare_orphan_signal
+from edgewater.system.processes.process_state import read_process_start
 from edgewater.system.shared_files import last_good_files
+from edgewater_server.serving.child_processes import Child, block_interrupts, describe_exit, exit_with_parent
 from edgewater_server.serving.start_deadline import StartDeadline
+from edgewater_server.serving.template.keeper import Template, can_use_template
 from stream_jobs.process_usage import read_cpu_time_s
+from stream_jobs.template_requests import TEMPLATE_VARIABLE, Copy, CopyRequest
 
 _log = logging.getLogger("edgewater.supervisor")
 FAILURES_MAX = 5
@@ -65,7 +70,6 @@ _SLOW_BACKOFF = Backoff(0.2, RETRY_MAX_S)
 _FAILURE_CHARACTERS_MAX = 500
 _USAGE_STATUS = 2
 """The exit status for an invalid command line, which a retry cannot fix."""
-_INTERRUPTS = {signal.SIGINT, signal.SIGTERM}
 _TAIL_BYTES = 2000
 _TAIL_LINES = 15
 _ERROR_BYTES_MAX = 16_000
@@ -96,9 +100,15 @@ class Service:
     """The signal that the child receives when the supervisor dies."""
     working_dir: Path | None = None
     pass_fds: Sequence[int] = ()
+    is_forked: bool = False
+    """Whether it may be a copy of the template. Such a child has neither `working_dir` nor `pass_fds`."""
+    user_folders: Sequence[str] = ()
+    """The folders from which it imports the user's modules."""
+    requests_copies: bool = False
+    """Whether it gets the socket to the template. It may also name a copy in its status, which then takes its place."""
     failure: str = ""
     """Why a retried child keeps failing. It is cleared once the child is ready and has run for STABLE_AFTER_S."""
-    process: subprocess.Popen[bytes] | None = None
+    process: Child | None = None
     restart: bool = True
     failures: int = 0
     rapid_exits: int = 0
@@ -111,40 +121,6 @@ class Service:
     """Whether a disk lacked space when the current process started."""
     announce: bool = False
     """Whether the child was restarted and its recovery has not been reported yet."""
-
-
-def exit_with_parent(orphan_signal: signal.Signals = signal.SIGTERM) -> Callable[[], None]:
-    """Return a `preexec_fn` that makes the child receive `orphan_signal` when this process exits for any reason."""
-    parent = os.getpid()
-    # Prepared before the fork: between fork and exec the child makes only a few system calls.
-    request_signal = prepare_orphan_signal(orphan_signal)
-
-    def prepare() -> None:
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, _INTERRUPTS)
-        request_signal()
-        if os.getppid() != parent:
-            os.kill(os.getpid(), signal.SIGKILL)
-
-    return prepare
-
-
-@contextlib.contextmanager
-def block_interrupts() -> Iterator[None]:
-    """Delay SIGINT and SIGTERM, so that they cannot arrive between starting a child and recording its pid."""
-    previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, _INTERRUPTS)
-    try:
-        yield
-    finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
-
-
-def _describe_exit(returncode: int) -> str:
-    """Return a phrase such as `exited with status 1`."""
-    if returncode >= 0:
-        return f"exited with status {returncode}"
-    with contextlib.suppress(ValueError):
-        return f"was killed by {signal.Signals(-returncode).name}"
-    return f"was killed by signal {-returncode}"
 
 
 class Supervisor:
@@ -167,6 +143,7 @@ class Supervisor:
         self.environment = dict(_ENVIRONMENT)
         """The variables that every child gets."""
         self.services: dict[str, Service] = {}
+        self.template: Template | None = None
         self._on_event = on_event
         self._on_check = on_check
         self._lacks_space = lacks_space
@@ -189,8 +166,21 @@ class Supervisor:
         """Return the file that receives a child's standard output and standard error."""
         return self.run_dir / f"{name}.log"
 
+    def start_template(self, variables: Mapping[str, str]) -> None:
+        """Start the template for children that have these `variables`. The caller must then poll an `OrphanReaper`."""
+        if not can_use_template():
+            return
+        try:
+            self.template = Template({**os.environ, **self.environment, **variables}, self._on_event)
+        except OSError as error:
+            self._on_event(f"the services take more memory, because there can be no template process: {error}")
+
     def start(self, service: Service) -> Service:
         """Start a child and keep it running from now on."""
+        while service.is_forked and self.template is not None and self.template.is_awaited:
+            self.check()
+            time.sleep(0.02)
+
         self.services[service.name] = service
         if self._needed_names is None:
             self._spawn(service)
@@ -209,20 +199,48 @@ class Supervisor:
         service.started_at_s = time.monotonic()
         service.lacked_space = self._lacks_space()
         copies = {last_good_files.VARIABLE: str(self.copies_dir / service.name)}
+        environment = {**os.environ, **self.environment, **copies, **service.environment}
+        descriptors = {}
+        if self.template is not None and service.requests_copies:
+            descriptors[TEMPLATE_VARIABLE] = self.template.channel.fileno()
+
         with block_interrupts(), self.log_path(service.name).open("ab") as log:
             service.log_start = log.tell()
-            service.process = subprocess.Popen(
+            copy = self._fork(service, environment, log.fileno(), descriptors)
+            service.process = copy or subprocess.Popen(
                 list(service.command),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
                 cwd=service.working_dir,
-                pass_fds=service.pass_fds,
-                env={**os.environ, **self.environment, **copies, **service.environment},
+                pass_fds=(*service.pass_fds, *descriptors.values()),
+                env=environment | {name: str(descriptor) for name, descriptor in descriptors.items()},
                 # A Ctrl-C in the terminal reaches the supervisor only, which then ends the children in order.
                 start_new_session=True,
                 preexec_fn=exit_with_parent(service.orphan_signal),  # noqa: PLW1509 - it takes no lock that a thread can hold
             )
+
+    def _fork(
+        self, service: Service, environment: Mapping[str, str], log: int, descriptors: Mapping[str, int]
+    ) -> Copy | None:
+        if self.template is None or not service.is_forked:
+            return None
+        request = CopyRequest(service.command, environment, service.user_folders, service.orphan_signal)
+        return self.template.fork(request, log, log, descriptors)
+
+    def _follow_successor(self, service: Service) -> bool:
+        """If the child has left its work to a copy (see `hand_over.py`), supervise it and return True."""
+        process = service.process
+        if self.template is None or not service.requests_copies or process is None or process.poll() is None:
+            return False
+        status = load_status(self.run_dir, service.name, Status)
+        if status is None or not status.process_start or status.process_start != read_process_start(status.pid):
+            return False
+
+        successor = Copy(status.pid)
+        if successor.poll() is None:  # Otherwise it is no child of this process, or has just exited.
+            service.process = successor
+        return service.process is successor
 
     def status[S: Status](self, name: str, status_type: type[S]) -> S | None:
         """Return the status that the child's current process wrote, or None if it has at most reported progress."""
@@ -294,14 +312,16 @@ class Supervisor:
 
     def check(self) -> list[str]:
         """Restart the children whose backoff has elapsed, and return the names of those that have just exited."""
+        if self.template is not None:
+            self.template.poll()
+
         exited = []
         for service in [*self.services.values()]:
             process = service.process
-            if process is not None and process.poll() is not None and service.restart:
-                exited.append(service.name)
-                self._handle_exit(
-                    service, _describe_exit(process.returncode), is_usage_error=process.returncode == _USAGE_STATUS
-                )
+            if process is not None and (status := process.poll()) is not None and service.restart:
+                if not self._follow_successor(service):
+                    exited.append(service.name)
+                    self._handle_exit(service, describe_exit(status), is_usage_error=status == _USAGE_STATUS)
             elif process is None and service.restart and time.monotonic() >= service.restart_at_s:
                 service.restarts += 1
                 service.announce = True
@@ -461,6 +481,8 @@ class Supervisor:
                     self._on_event(f"{service.name} did not stop in time; killing it")
                     process.kill()
                     process.wait()
+                if self._follow_successor(service):
+                    self._stop_services([service], timeout_s)
                 service.process = None
             exit_statuses.append(None if process is None else process.returncode)
         return exit_statuses
@@ -479,6 +501,10 @@ class Supervisor:
         except KeyboardInterrupt:
             self._kill_all()
             raise
+        finally:
+            template, self.template = self.template, None
+            if template is not None:
+                template.close()
 
     def _kill_all(self) -> None:
         with block_interrupts():

@@ -29,7 +29,7 @@ from edgewater.system.error_messages import make_printable
 from edgewater.system.files.durable_files import sync_saved_file
 from edgewater.system.files.file_versions import FileVersion, file_version
 from edgewater.system.shared_files.data_file_lists import read_data_file_list
-from edgewater.system.shared_files.last_good_files import has_declared_nothing
+from edgewater.system.shared_files.last_good_files import get_import_folder, has_declared_nothing
 from edgewater_server.serving.supervisor import STABLE_AFTER_S, Supervisor
 
 from .boot_plan import StandIn
@@ -337,7 +337,15 @@ class _FileWatcher:
         if version.error:
             self._reject(version.error)
         else:
-            self._check = VersionCheck(self.file.check_command(), version, self.running, self._check_dir, now_s)
+            self._check = VersionCheck(
+                self.file.check_command(),
+                version,
+                self.running,
+                self._check_dir,
+                now_s,
+                template=self._supervisor.template if isinstance(self.file, JobFile) else None,
+                user_folders=[get_import_folder(self.file.path)],
+            )
 
     def _poll_check(self, now_s: float) -> None:
         if self._check is None:

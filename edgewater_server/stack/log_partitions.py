@@ -22,7 +22,7 @@ from edgewater.system.backoff import Backoff
 from edgewater.system.error_messages import make_printable
 from edgewater.system.processes.own_command import edgewater_command
 from edgewater.system.shared_files import last_good_files
-from edgewater_server.serving.supervisor import exit_with_parent
+from edgewater_server.serving.child_processes import exit_with_parent
 
 from .stack import Stack
 

@@ -19,6 +19,7 @@ from edgewater_server.serving.listener import LISTENER_VARIABLE, WAIT_COMMAND_VA
 from edgewater_server.serving.supervisor import Service, Supervisor
 
 _WAIT_FOR_CLIENT = Path(__file__).with_name("wait_for_client.py")
+_HAND_OVER = "edgewater_server.serving.template.hand_over"
 
 
 def start_on_demand(supervisor: Supervisor, service: Service, host: str, port: int, status: Status) -> None:
@@ -26,7 +27,7 @@ def start_on_demand(supervisor: Supervisor, service: Service, host: str, port: i
 
     A service for other machines starts at once, so that problems with its certificate show when `up` starts.
     """
-    wait_command = _build_wait_command(supervisor.run_dir, service, status)
+    wait_command = _build_wait_command(supervisor, service, status)
     service.environment = {**service.environment, WAIT_COMMAND_VARIABLE: json.dumps(wait_command)}
     try:
         listener = open_listener(host, port) if is_loopback(host) else None
@@ -38,7 +39,9 @@ def start_on_demand(supervisor: Supervisor, service: Service, host: str, port: i
 
     command = service.command
     environment = service.environment
+    is_forked = service.is_forked
     with listener:
+        service.is_forked = False
         service.command = wait_command
         service.environment = {**environment, LISTENER_VARIABLE: str(listener.fileno())}
         service.pass_fds = (listener.fileno(),)
@@ -46,10 +49,15 @@ def start_on_demand(supervisor: Supervisor, service: Service, host: str, port: i
     service.command = command
     service.environment = environment
     service.pass_fds = ()
+    service.is_forked = is_forked
 
 
-def _build_wait_command(run_dir: Path, service: Service, status: Status) -> tuple[str, ...]:
-    status_path = os.path.realpath(str(StatusFile(run_dir, service.name).path))
+def _build_wait_command(supervisor: Supervisor, service: Service, status: Status) -> tuple[str, ...]:
+    status_path = os.path.realpath(str(StatusFile(supervisor.run_dir, service.name).path))
     document = status.to_document() | {"name": service.name}
     del document["pid"], document["at"]  # The waiting process adds its own.
-    return (sys.executable, "-I", "-S", str(_WAIT_FOR_CLIENT), status_path, json.dumps(document), *service.command)
+
+    command = service.command
+    if supervisor.template is not None and service.requests_copies:
+        command = (sys.executable, "-P", "-m", _HAND_OVER, status_path, *command)
+    return (sys.executable, "-I", "-S", str(_WAIT_FOR_CLIENT), status_path, json.dumps(document), *command)

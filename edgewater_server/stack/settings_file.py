@@ -12,7 +12,7 @@ from edgewater.scripts.includes import read_local_modules
 from edgewater.status.ingest import MappingStatus
 from edgewater.system.shared_files.last_good_files import reading_copies, version_of
 from edgewater_server.serving.supervisor import Supervisor
-from edgewater_server.stack_files.configuration import ALARM_SETTINGS, ALARM_TABLES
+from edgewater_server.stack_files.configuration import ALARM_SETTINGS, ALARM_TABLES, list_receiver_files
 
 from .kept_versions import SETTINGS
 from .programs import Programs
@@ -191,7 +191,7 @@ def read_settings(path: Path) -> Version:
     content = read_file(path)
     files: dict[Path, bytes | None] = {}
     modules = {}
-    for name in _list_receiver_files(parse_tables(path, content)):
+    for name in list_receiver_files(parse_tables(path, content)):
         files[receiver := path.parent / name] = None
         with contextlib.suppress(StopError):  # The check reports it, with the line that names the file.
             files[receiver] = source = read_file(receiver)
@@ -204,18 +204,6 @@ def read_settings(path: Path) -> Version:
 
 def build_check_command(path: Path, host: str) -> Sequence[str]:
     return (sys.executable, "-P", "-m", "edgewater_server.operations.check.saved_settings", str(path), host)
-
-
-def _list_receiver_files(tables: Mapping[str, Any]) -> list[str]:
-    """Return the file of each `python = "file.py:function"` in the `[to.NAME]` tables, which are not checked yet."""
-    receivers = tables.get("to")
-    targets = [
-        receiver.get("python")
-        for receiver in (receivers.values() if isinstance(receivers, dict) else ())
-        if isinstance(receiver, dict)
-    ]
-    targets = [target[0] if isinstance(target, list) and target else target for target in targets]
-    return [target.rpartition(":")[0] for target in targets if isinstance(target, str) and "\0" not in target]
 
 
 def _list_changes(table: str, before: object, after: object) -> list[str]:

@@ -7,7 +7,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from edgewater.system.shared_files import last_good_files
-from edgewater_server.serving.supervisor import exit_with_parent
+from edgewater_server.serving.child_processes import Child, exit_with_parent
+from edgewater_server.serving.template.keeper import Template
+from stream_jobs.template_requests import CopyRequest
 
 from .watched_files import Version, write_copies
 
@@ -15,9 +17,22 @@ _ERROR_PREFIX = "edgewater: "
 
 
 class VersionCheck:
-    """Processes that load a copy of `version` in turn, so that the bytes they check are the bytes that will run."""
+    """Processes that load a copy of `version` in turn, so that the bytes they check are the bytes that will run.
 
-    def __init__(self, command: Sequence[str], version: Version, running: Version, folder: Path, now_s: float) -> None:
+    With a `template`, the first of them may be a copy of it. `command` imports the user's modules from `user_folders`.
+    """
+
+    def __init__(
+        self,
+        command: Sequence[str],
+        version: Version,
+        running: Version,
+        folder: Path,
+        now_s: float,
+        *,
+        template: Template | None = None,
+        user_folders: Sequence[str] = (),
+    ) -> None:
         self.version = version
         self.started_s = now_s
         self._folder = folder
@@ -27,9 +42,19 @@ class VersionCheck:
         shutil.rmtree(folder, ignore_errors=True)
         for checked in (*version.added.values(), version):
             write_copies(folder, checked.list_copies(checked_against=running))
-        self._process = self._start_next_command()
+        copy = None if template is None else self._fork_next_command(template, user_folders)
+        self._process = copy or self._start_next_command()
 
-    def _start_next_command(self) -> subprocess.Popen[bytes]:
+    def _fork_next_command(self, template: Template, user_folders: Sequence[str]) -> Child | None:
+        environment = {**template.environment, **os.environ, last_good_files.VARIABLE: str(self._folder)}
+        request = CopyRequest(self._commands[0], environment, user_folders)
+        with open(os.devnull, "wb") as nothing, self._output.open("wb") as output:
+            copy = template.fork(request, nothing.fileno(), output.fileno(), {})
+        if copy is not None:
+            del self._commands[0]
+        return copy
+
+    def _start_next_command(self) -> Child:
         with self._output.open("wb") as output:
             return subprocess.Popen(
                 self._commands.pop(0),

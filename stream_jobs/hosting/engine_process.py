@@ -167,9 +167,10 @@ class _EngineProcess:
             closer.start()
 
 
-def _main(worker_pid: int) -> int:
+def _main(worker_pid: int | None = None) -> int:
+    """A copy of the template gets no `worker_pid`. It is a child of `up`, and a pipe binds it to the worker."""
     set_orphan_signal(signal.SIGKILL)
-    if os.getppid() != worker_pid:
+    if worker_pid is not None and os.getppid() != worker_pid:
         return 0  # The worker died before the kernel was asked to pass that on.
 
     # If the machine runs out of memory, the kernel should kill this process and not one that ingests.
@@ -194,4 +195,4 @@ def _main(worker_pid: int) -> int:
 
 if __name__ == "__main__":
     # Exit without joining Faust's threads or a running query. The lake has all durable state.
-    os._exit(_main(int(sys.argv[1])))
+    os._exit(_main(*map(int, sys.argv[1:])))

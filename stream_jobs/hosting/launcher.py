@@ -1,7 +1,7 @@
 """Keep a default worker's engine process running while the catalog has tables for it.
 
 The worker writes JSON lines to the engine's standard input: first its settings, then its slots whenever they change.
-The engine stops when that input is closed.
+The engine stops when that input is closed. Under `up`, it is a copy of the template if possible.
 
 Guarantees: a failure of the engine never affects the worker. The kernel kills the engine when the worker dies.
 
@@ -27,6 +27,7 @@ from edgewater.status.status_file import remove_status
 from edgewater.system.backoff import Backoff
 from edgewater.system.operating_system import guard_child
 from edgewater.system.processes.allocators import get_allocator_variables
+from stream_jobs.template_requests import TEMPLATE_VARIABLE, BoundCopy, CopyRequest
 from stream_jobs.worker.settings import WorkerSettings
 
 from .status_files import get_engine_name, read_runner_offers
@@ -44,6 +45,28 @@ _STABLE_AFTER_S = 30.0
 _STOP_TIMEOUT_S = 4.0
 _ENGINE_MODULE = "stream_jobs.hosting.engine_process"
 
+type _Engine = subprocess.Popen[bytes] | BoundCopy
+
+
+def _start_engine() -> _Engine:
+    command = [sys.executable, "-P", "-m", _ENGINE_MODULE]
+    environment = {**os.environ, **get_allocator_variables()}
+    if template := environment.pop(TEMPLATE_VARIABLE, None):
+        try:
+            return BoundCopy.start(int(template), CopyRequest(command, environment, orphan_signal=signal.SIGKILL))
+        except OSError as error:
+            _log.info("the engine starts without the template: %s", error)
+
+    process = subprocess.Popen(
+        [*command, str(os.getpid())],
+        stdin=subprocess.PIPE,
+        bufsize=0,
+        env=environment,
+        start_new_session=True,  # A Ctrl-C in the terminal reaches only the worker.
+    )
+    guard_child(process.pid, signal.SIGKILL)
+    return process
+
 
 class EngineLauncher:
     """A thread that starts, restarts and stops the engine process. `get_slots` returns None before an assignment."""
@@ -54,7 +77,7 @@ class EngineLauncher:
         self._settings = settings
         self._lake = lake
         self._get_slots = get_slots
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: _Engine | None = None
         self._sent_slots: Collection[int] | None = None
         self._backoff = Backoff(0.2, 30.0)
         self._started_s = self._start_at_s = self._check_at_s = 0.0
@@ -115,14 +138,7 @@ class EngineLauncher:
         self._started_s = now_s
         self._start_at_s = now_s + CHECK_INTERVAL_S
         self._sent_slots = None
-        self._process = subprocess.Popen(
-            [sys.executable, "-P", "-m", _ENGINE_MODULE, str(os.getpid())],
-            stdin=subprocess.PIPE,
-            bufsize=0,
-            env={**os.environ, **get_allocator_variables()},
-            start_new_session=True,  # A Ctrl-C in the terminal reaches only the worker.
-        )
-        guard_child(self._process.pid, signal.SIGKILL)
+        self._process = _start_engine()
         _log.info("started the engine (process %d)", self._process.pid)
         self._send(dataclasses.asdict(self._settings))
 
@@ -132,7 +148,7 @@ class EngineLauncher:
         with contextlib.suppress(BrokenPipeError):  # The next poll finds that the engine has exited.
             self._process.stdin.write(json.dumps(message).encode() + b"\n")
 
-    def _handle_exit(self, process: subprocess.Popen[bytes], now_s: float) -> None:
+    def _handle_exit(self, process: _Engine, now_s: float) -> None:
         assert process.stdin is not None
         process.stdin.close()
         self._process = None

@@ -7,7 +7,8 @@ Importing takes 1.2 s of CPU time, a fork takes 0.02 s, and the tests start thou
 
 The process and its Python children get the same command line, environment, directory and output as after `exec` (see
 `pythons.py`). Tests that measure a process's memory or imports need a real `exec` and use the `executed` fixture. Each
-pytest worker has one fork server, which relays exit statuses and stops with the tests.
+pytest worker has one fork server, which relays exit statuses and stops with the tests. The template of `up` cannot
+replace it, because that runs only modules, in one environment and one folder.
 """
 
 import contextlib

@@ -9,7 +9,6 @@ import atexit
 import ctypes
 import fcntl
 import gc
-import importlib
 import io
 import logging
 import os
@@ -25,9 +24,9 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NoReturn
 
+from edgewater_server.serving.template.copy_start import renew_imported_state
 from lake.query.connection_cache import close_cached_databases
 
-_READ_AT_IMPORT = ("edgewater.system.crash_points",)
 _FLAGS = frozenset({"-u", "-P"})
 _ARGUMENTS_START, _ARGUMENTS_END = 47, 48
 """The zero-based fields of /proc/PID/stat that hold the addresses of the command line."""
@@ -86,9 +85,9 @@ def _run(command: Sequence[str], environment: Mapping[str, str], directory: str)
     os.chdir(directory)
     os.environ.clear()
     os.environ.update(environment)
-    for name in _READ_AT_IMPORT:
-        importlib.reload(importlib.import_module(name))
+    renew_imported_state()
     subprocess._fork_exec = _fork_exec  # type: ignore[attr-defined]
+    sys.orig_argv = list(command)
     sys.argv = [target, *arguments]
     if mode == "-m":
         if "-P" not in command[:3]:

@@ -17,7 +17,7 @@ from edgewater.settings.loading import load_settings
 from edgewater.status.services import HostSyncEntry
 from edgewater.system.network.listen_addresses import Address, is_loopback
 from edgewater_server.brokers.mqtt_broker.settings import MqttSettings
-from edgewater_server.serving.supervisor import block_interrupts
+from edgewater_server.serving.child_processes import block_interrupts
 from edgewater_server.stack.boot_plan import BootPlan
 from edgewater_server.stack.event_labels import WARNING
 from edgewater_server.stack.gateway_service import start_gateway

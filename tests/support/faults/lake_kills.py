@@ -173,8 +173,8 @@ def _serve() -> None:
 
 def _run(point: str, name: str, *arguments: Any) -> None:
     """Run `name` in the forked process. This function does not return."""
-    crash._VARIABLE = point
-    crash._name, crash._passes_left = crash._parse_spec(point)
+    os.environ["EDGEWATER_CRASH_POINT"] = point
+    crash.arm_from_environment()
     code = 1
     try:
         _RUNS[name](*arguments)

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from edgewater.status.status_file import read_status
 from tests.support.lived_site.site import LivedSite
 
 _BATCH_HEADER = struct.Struct(">8xi23xq14xi")
@@ -106,4 +107,6 @@ def take_inventory(site: LivedSite) -> Inventory:
         inventory[Quantity(f"lake/tables/{table}", "rows")] = snapshot.rows(table)
 
     services = {service["pid"]: service["name"] for service in site.read_status("up")["services"]}
+    if engine := read_status(site.data / "run", "engine"):
+        services[engine["pid"]] = "worker"  # It runs on the worker's behalf, although `up` has adopted it.
     return inventory + _measure_process(site.up.pid, "up", services)
