@@ -139,7 +139,7 @@ def test_undecodable_batch_and_later_tombstones_are_kept(tmp_path: Path, monkeyp
             raise MissingCodecError("not here")
 
         with monkeypatch.context() as patched:
-            patched.setattr("stream_jobs.kafka.compression._import_pyarrow", missing)
+            patched.setattr("stream_jobs.kafka.compression._import_zstd", missing)
             world.look()
             assert world.upkeep.counts.batches_undecodable == 1
             world.clock.ms += 10
