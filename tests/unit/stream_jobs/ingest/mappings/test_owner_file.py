@@ -138,7 +138,7 @@ def test_owner_is_saved_before_its_batch_is_passed_on(tmp_path):
             saved.extend(read_owners(tmp_path).list_owners())
 
         with (
-            mock.patch.object(service._collector, "take_batches", return_value=["batch"]),
+            mock.patch.object(service._collector, "take_batches", return_value=[mock.Mock()]),
             mock.patch.object(service._log_writer, "put", put),
         ):
             service._flush()
