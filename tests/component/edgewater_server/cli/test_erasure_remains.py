@@ -19,6 +19,7 @@ from edgewater.system.clock import ManualClock
 from edgewater_server.operations.backup.create import back_up
 from lake.commits import Commits, open_commits
 from lake.maintenance.scheduler import Maintenance
+from tests.support.cases import extended_except
 from tests.support.fakes.import_harness import ImportHarness
 from tests.support.fakes.replay_harness import SimulatedKill
 
@@ -105,7 +106,7 @@ def test_backup_right_after_an_erasure_has_no_value_and_is_a_working_lake(
         assert count_readings(lake) == {"bob": 1800}
 
 
-@pytest.mark.parametrize("kept", [None, "3d"])
+@pytest.mark.parametrize("kept", extended_except([None, "3d"], None))
 def test_quiet_data_folder_has_no_value_an_hour_after_an_erasure(harness: ImportHarness, kept: str | None) -> None:
     if kept:
         assert main(["lake", "keep-files", kept, "--dir", str(harness.directory)]) == 0

@@ -23,6 +23,7 @@ from tests.component.edgewater_server.console.dashboards.test_reading_kinds impo
     make_rows,
     write,
 )
+from tests.support.cases import extended_except
 
 NEVER, DAILY = CounterRestarts.NEVER, CounterRestarts.DAILY
 DAYS = 12
@@ -78,7 +79,7 @@ def count_up(days, interval_s=HOUR_S):
     return [(at_s, 5000 + at_s / HOUR_S) for at_s in range(0, days * DAY_S + 1, interval_s)]
 
 
-@pytest.mark.parametrize("restarts", [NEVER, DAILY])
+@pytest.mark.parametrize("restarts", extended_except([NEVER, DAILY], DAILY))
 def test_declared_meters_have_the_bars_and_total_of_sql_over_the_raw_rows(tmp_path, seed, restarts) -> None:
     chance = random.Random(f"{seed} {restarts}")
     intervals_s = {f"meter-{number}": every_s for number, every_s in enumerate([45, 170, *[900, 900, 4000] * 3])}

@@ -23,6 +23,7 @@ from lake.stores.location import LAKE_VARIABLE
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import STORED_HOURS
 from lake.tables.staging import PositionUpdate
+from tests.support.cases import as_extended
 from tests.support.data.backups import make_stack, run_command
 from tests.support.data.lake_rows import readings, receive_on_time
 
@@ -84,7 +85,7 @@ def check(page: TestClient, written: list[dict[str, pa.Table]], timezone: str) -
     assert (value["values"][0]["value"],) == latest
 
 
-@pytest.mark.parametrize(("store", "timezone"), [("disk", "Europe/Berlin"), ("s3", "UTC")])
+@pytest.mark.parametrize(("store", "timezone"), [("disk", "Europe/Berlin"), *as_extended(("s3", "UTC"))])
 def test_dashboard_equals_the_raw_readings_after_late_rows_maintenance_restart_and_restore(
     store: str, timezone: str, seed: int, tmp_path: Path, request, monkeypatch, capsys
 ) -> None:
