@@ -106,9 +106,10 @@ def owner_of(point: CrashPoint) -> str:
         return "worker"
     if file.startswith("edge_agent/"):
         return DEVICES[0]
-    service = file.split("/")[1].replace("log_server", "log").replace("checkpoints", "bridge")
-    assert service in ("bridge", "log"), f"{point.name} in {file}: no process of this chain runs it"
-    return service
+    if file.startswith(("stream_jobs/ingest/bridge/", "stream_jobs/checkpoints/")):
+        return "bridge"
+    assert file.startswith("edgewater_server/brokers/log_server/"), f"no process of this chain runs {point.name}"
+    return "log"
 
 
 class CrashPointHarness:
