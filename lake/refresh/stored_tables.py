@@ -3,8 +3,8 @@
 Guarantees: rows, progress and carried rows are committed together, and nothing else is remembered. So a refresh can be
 killed at any point, and of two engines that refresh the same table, one is fenced.
 
-Limits: a table is refreshed at most every `INTERVAL_S`, except while it catches up. Tables that are not merged on read,
-and failing ones, get a tenth of the time, but pause for at most `PAUSE_S_MAX`.
+Limits: a table is refreshed at most every `INTERVAL_S`, except while it catches up or is new. Tables that are not
+merged on read, and failing ones, get a tenth of the time, but pause for at most `PAUSE_S_MAX`.
 """
 
 from collections.abc import Mapping
@@ -59,6 +59,9 @@ PAUSE_S_MAX = 1200.0
 _REPORTED_SPANS_MAX = 4
 _UNCUT_US_MAX = 6 * HOUR_US
 """So short a time is divided only by device, which saves a pass over its rows to count them by time."""
+_FIRST_INTERVAL_S = 5.0
+"""The interval in a table's first minute, until it has results. On a new site, the first refresh can come before the
+first readings, and then finds nothing or fails for lack of their columns."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +85,7 @@ class StoredTable:
         self._context = context
         self._entry = entry
         self._due_s = float("-inf")
+        self._new_until_s = context.clock.monotonic_s() + INTERVAL_S
         self._cuts: list[int] = []
         self._last_look: object = None
         self._failing_rows = FailingRowFinder()
@@ -99,12 +103,15 @@ class StoredTable:
         refresh.compute(self._cuts)
         is_committed = refresh.commit()
         self._last_look = look
+        if refresh.has_results:
+            self._new_until_s = started_s
 
         is_catching_up = bool(refresh.progress.invalid) and not refresh.has_failed
         if refresh.has_queried and not is_catching_up:
             is_costly = refresh.progress.error or not refresh.is_merged_on_read
             period_s = compute_period_s(clock.monotonic_s() - started_s, PAUSE_S_MAX) if is_costly else 0.0
-            self._due_s = started_s + max(INTERVAL_S, period_s)
+            interval_s = _FIRST_INTERVAL_S if started_s < self._new_until_s else INTERVAL_S
+            self._due_s = started_s + max(interval_s, period_s)
         return is_committed
 
 
@@ -159,6 +166,11 @@ class _Refresh:
         self.transaction = snapshot.progress.get_transaction(entry.name + REFRESH)
         self.rest: Part | None = None
         self.has_queried = self.has_failed = self.is_merged_on_read = False
+
+    @property
+    def has_results(self) -> bool:
+        """Whether this refresh adds rows."""
+        return self._replacement.appended is not None and self._replacement.appended.num_rows > 0
 
     def compute(self, cuts: list[int]) -> None:
         """Find the rows and the progress to commit. `cuts` is kept between refreshes (see `_choose_cut()`)."""

@@ -116,6 +116,19 @@ def test_delta_table_matches_the_query_despite_late_rows_and_restarts(
     assert (world.status().problem, world.status().is_behind) == ("", False)
 
 
+@pytest.mark.parametrize("query", [HOURS, "SELECT ts AS start, flow AS total FROM wide"], ids=["empty", "failing"])
+def test_first_readings_just_after_the_first_refresh_are_stored_within_seconds(world, query):
+    world.start(query)
+    world.refresh()
+    world.write((FIRST, 1), name="flow")
+
+    world.clock.advance(5)
+    while world.engine.step():
+        pass
+
+    assert world.read(merged=False) == [1]
+
+
 def test_results_are_written_once_a_minute_and_only_for_changes_but_queries_are_current(world):
     world.start()
     world.write((FIRST, 1))
