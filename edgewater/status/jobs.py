@@ -74,10 +74,11 @@ class ProjectDifference(TypedDict):
 
 
 class CatalogJobs(TypedDict):
-    """The ids of the jobs that the lake has as of a transaction."""
+    """The ids of the jobs that the lake has as of a transaction, and their shortest `final=` if any has one."""
 
     transaction: Count
     jobs: list[str]
+    shortest_final_s: NotRequired[float]
 
 
 class PartitionEntry(TypedDict):

@@ -10,6 +10,7 @@ from lake.derived.catalog_listing import list_entries
 from lake.names.references import Kind, Reference, list_query_references, list_retention_references
 from lake.names.watch import NameWatch
 from lake.snapshots.internal_snapshot import InternalSnapshot
+from stream_jobs.jobs.final_definitions import get_final_s
 from stream_jobs.jobs.job import DEFAULT_JOB, KNOWN_STREAMS, Job
 
 
@@ -72,7 +73,10 @@ class JobNameWatch(NameWatch):
 
     def _list_job_references(self, snapshot: InternalSnapshot) -> list[Reference]:
         jobs = sorted({entry.job for entry in list_entries(snapshot)})
-        self._catalog = {"transaction": snapshot.transaction, "jobs": jobs}
+        catalog: CatalogJobs = {"transaction": snapshot.transaction, "jobs": jobs}
+        if finals_s := [get_final_s(entry) for entry in snapshot.catalog if entry.kind == "final"]:
+            catalog["shortest_final_s"] = min(finals_s)
+        self._catalog = catalog
         if not self._job.is_default:
             return self._fixed + self._list_step_references(snapshot)
         step_tables = [entry for entry in snapshot.catalog if entry.kind in ("batch", "keyed")]

@@ -5,7 +5,8 @@ apart, and a message after a longer pause waits only for the ordinary flush. Wor
 held as part of their own wait (see `micro_batch_schedule.py`).
 
 Guarantees: a row is held for at most HOLD_S_MAX from its arrival at the broker. A value that may start or end an alarm,
-or that confirms a control, is flushed at once, unless such a flush has been less than an ordinary interval ago.
+or that confirms a control, is flushed at once, unless such a flush has been less than an ordinary interval ago. Nothing is
+held while the worker reports a job whose `final=` is so short that a held row could be late.
 
 Limits: nothing is held once QUIET_BYTES have arrived since the last flush, nor until the flush after that. So the end
 of a burst does not wait. Values are not compared with the thresholds meanwhile.
@@ -17,6 +18,8 @@ from pathlib import Path
 
 from edgewater.limits import KIB
 from edgewater.protocol.sibling_columns import OddCell
+from edgewater.status.decoding import load_status
+from edgewater.status.jobs import WorkerStatus
 from edgewater.system.clock import Clock
 from stream_jobs.ingest.mappings.decoding.decoded_items import DecodedItem, UniformItems
 from stream_jobs.ingest.mappings.definition.rules import Mapping
@@ -33,6 +36,8 @@ QUIET_BYTES = 32 * KIB
 """Held messages stay in the broker's journal, and this is half of the smallest one."""
 _ORDINARY_WAIT_S = 0.75
 """Rows may wait this long without being held: for the broker's sync, and for the ordinary flush."""
+_FINAL_S_MIN = BEAT_S + 1
+_CATALOG_INTERVAL_S = 5.0
 
 
 class QuietRhythm:
@@ -44,6 +49,9 @@ class QuietRhythm:
         self._clock = clock
         self._thresholds = ThresholdWatch(Path(settings.run_dir))
         self._has_thresholds = False
+        self._run_dir = settings.run_dir
+        self._has_short_final = False
+        self._catalog_due_s = -math.inf
 
         self._bytes = 0
         self._arrived_s = math.inf
@@ -55,11 +63,19 @@ class QuietRhythm:
 
     @property
     def _is_quiet(self) -> bool:
-        return self.is_enabled and self._bytes < QUIET_BYTES
+        return self.is_enabled and not self._has_short_final and self._bytes < QUIET_BYTES
+
+    def _read_catalog_if_due(self) -> None:
+        if self.is_enabled and (now_s := self._clock.monotonic_s()) >= self._catalog_due_s:
+            self._catalog_due_s = now_s + _CATALOG_INTERVAL_S
+            worker = load_status(self._run_dir, "worker", WorkerStatus)
+            if worker is not None and worker.catalog:  # A restarting worker does not know the jobs yet.
+                self._has_short_final = worker.catalog.get("shortest_final_s", math.inf) < _FINAL_S_MIN
 
     # Messages
 
     def start_run(self, payloads: Sequence[bytes]) -> None:
+        self._read_catalog_if_due()
         if not self._is_quiet:
             return
         if not self._bytes:

@@ -80,3 +80,16 @@ def test_stored_query_over_an_unknown_stream_is_reported_and_its_table_declared(
     job.sql("view", "FROM doors")
     assert unmatched(lake, job) == [("door", "doors")]
     assert JobNameWatch(lake, job, ()).fields()["declared_tables"] == ["hours"]
+
+
+def test_status_has_the_shortest_grace_period_of_all_jobs(lake: Commits) -> None:
+    watch = JobNameWatch(lake, default_job, ())
+    watch.check()
+    assert "shortest_final_s" not in watch.fields()["catalog"]
+
+    job = Job("house")
+    job.sql("slow", "SELECT ts, device FROM readings", final="10 min")
+    job.sql("fast", "SELECT ts, device FROM readings", final="2s")
+    register_job(lake, job)
+    watch.check()
+    assert watch.fields()["catalog"]["shortest_final_s"] == 2

@@ -9,7 +9,8 @@ from unittest import mock
 import pytest
 
 from edgewater.limits import MIB
-from edgewater.status.status_file import read_status
+from edgewater.status.jobs import WorkerStatus
+from edgewater.status.status_file import StatusFile, read_status
 from stream_jobs.ingest.mappings.definition.config import parse_mappings
 from stream_jobs.ingest.mappings.stack_journal import JournalAccess
 from stream_jobs.ingest.mappings.writing.quiet_rhythm import QUIET_BYTES
@@ -113,6 +114,18 @@ def test_own_flush_interval_wins(site):
     site.begin(flush_interval_s=0.5)
     assert [site.measure_wait_s() for _ in range(3)] == [0.5] * 3
     assert {held_s for _, held_s in site.flushes} == {0}
+
+
+def test_no_row_is_held_while_a_job_has_a_final_that_it_could_miss(site):
+    def measure_waits_s(catalog):
+        StatusFile(site.run_dir, "worker").write(WorkerStatus(state="running", catalog=catalog))
+        site.pause(5)
+        return [site.measure_wait_s() for _ in range(2)]
+
+    assert measure_waits_s({"transaction": 1, "jobs": ["a"], "shortest_final_s": 3}) == [0.5, 1.8]
+    assert measure_waits_s({"transaction": 2, "jobs": ["a"], "shortest_final_s": 1}) == [0.5, 0.5]
+    assert measure_waits_s(None) == [0.5, 0.5]
+    assert measure_waits_s({"transaction": 3, "jobs": []})[-1] == 1.8
 
 
 def test_messages_of_another_broker_are_not_held_and_take_the_held_rows_along(site):
