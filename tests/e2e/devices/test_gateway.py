@@ -16,10 +16,14 @@ from tests.support.wait import DEADLINE_S, until
 RULE = '[[alarms]]\nname = "offline"\nsilent = "10s"\nto = "log"\n[to.log]\nfile = "{}"\n'
 
 
-def write_example(directory: Path, meters: Meters) -> Path:
-    """Write the example with the simulation's address and a shorter interval."""
+def write_example(directory: Path, meters: Meters, timeout_s: float = DEADLINE_S) -> Path:
+    """Write the example with the simulation's address and a shorter interval.
+
+    The meters count an answer even if the client has stopped waiting for it, so its timeout is long by default.
+    """
     text = (ROOT / "examples" / "modbus_gateway.py").read_text("utf-8")
-    for real, simulated in (('"192.168.1.20", port=502', f'"127.0.0.1", port={meters.port}'), ("every(5,", "every(1,")):
+    client = f'"127.0.0.1", port={meters.port}, timeout={timeout_s}'
+    for real, simulated in (('"192.168.1.20", port=502, timeout=1', client), ("every(5,", "every(1,")):
         assert text.count(real) == 1
         text = text.replace(real, simulated)
     (directory / "modbus_gateway.py").write_text(text)
@@ -39,7 +43,7 @@ def test_example_skips_meters_that_do_not_answer_and_fails_without_the_bus(tmp_p
     with run_meters() as meters:
         meters.dead = {7}
         meters.mute = {9}
-        kit = FunctionKit(write_example(tmp_path, meters))
+        kit = FunctionKit(write_example(tmp_path, meters, timeout_s=3))
         kit.advance(1)
     voltages = {row["device"]: row["value"] for row in kit.rows("readings") if row["name"] == "voltage"}
     assert voltages == {f"meter-{unit}": 200 + unit for unit in UNITS if unit not in (7, 9)}
@@ -80,10 +84,11 @@ def test_thirty_meters_are_thirty_devices_with_their_own_alarms_and_each_row_onc
         until(lambda: (agent.status() or {})["spool_batches"] >= 3, what="a backlog")
         pause_meters(meters, agent, 0)
         agent.kill()
-        answers_before = meters.answers.total()
-        meters.dead = {7}
         server.start()
         fleet.wait(lambda: "gw1" in list_alarms("raised"), "the alarm of the dead gateway", 2 * DEADLINE_S)
+        # The function's process outlives its agent for a moment, and an answer to it would reach no spool.
+        answers_before = meters.answers.total()
+        meters.dead = {7}
         agent.start()
         fleet.wait(lambda: list_alarms("ended"), "the end of the gateway's alarm")
         fleet.wait(lambda: meters.answers.total() > answers_before, "a poll after the restart")
