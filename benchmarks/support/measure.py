@@ -7,6 +7,7 @@ import re
 import statistics
 import subprocess
 import sys
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -40,10 +41,11 @@ def usage(pid: int) -> Usage:
     except FileNotFoundError, ProcessLookupError:
         return Usage(0.0, 0.0)
     fields = stat.rpartition(")")[2].split()
-    peak = re.search(r"^VmHWM:\s+(\d+)", status, re.MULTILINE)
-    pss = re.search(r"^Pss:\s+(\d+)", rollup, re.MULTILINE)
-    kib = [0 if found is None else int(found[1]) for found in (peak, pss)]
-    return Usage((int(fields[11]) + int(fields[12])) / _TICKS, kib[0] * 1024 / 1e6, kib[1] * 1024 / 1e6)
+    sizes = re.findall(r"^(\w+):\s+(\d+) kB", status + rollup, re.MULTILINE)
+    mb = defaultdict(float, {name: int(kib) * 1024 / 1e6 for name, kib in sizes})
+    # Forked processes share anonymous pages, which a sum of resident sizes would count for each of them.
+    peak_mb = mb["VmHWM"] - mb["Anonymous"] + mb["Pss_Anon"]
+    return Usage((int(fields[11]) + int(fields[12])) / _TICKS, peak_mb, mb["Pss"])
 
 
 def descendants(pid: int) -> list[int]:
