@@ -5,8 +5,8 @@ apart, and a message after a longer pause waits only for the ordinary flush. Wor
 held as part of their own wait (see `micro_batch_schedule.py`).
 
 Guarantees: a row is held for at most HOLD_S_MAX from its arrival at the broker. A value that may start or end an alarm,
-or that confirms a control, is flushed at once, unless such a flush has been less than an ordinary interval ago. Nothing is
-held while the worker reports a job whose `final=` is so short that a held row could be late.
+or that confirms a control, is flushed at once, unless such a flush has been less than an ordinary interval ago.
+Nothing is held while the worker reports a job whose `final=` is so short that a held row could be late.
 
 Limits: nothing is held once QUIET_BYTES have arrived since the last flush, nor until the flush after that. So the end
 of a burst does not wait. Values are not compared with the thresholds meanwhile.
