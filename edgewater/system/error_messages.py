@@ -43,6 +43,7 @@ _EXTRAS = {
     "mode": "stream",
     "crc32c": "stream",
     "cbor2": "stream",
+    "fastavro": "stream",
     "tomli_w": "stream",
     "line_protocol_parser": "stream",
     "psutil": "stream",  # `lake` has it too, but is not enough for `up`, which misses it first.

@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import StopError
-from edgewater.protocol.names import device_to_key
+from edgewater.protocol.names import KEY_PREFIX, device_to_key
 from edgewater_server.alarms.definition.config_types import Receiver, fill_template, sanitize_field
 from stream_jobs.kafka.client.bulk_writes import (
     BulkWrite,
@@ -113,7 +113,9 @@ class _Writer:
         places = _choose_places(topics[:count], keys, partition_counts)
         headers = [(("id", record_id.encode()),) for record_id in ids[:count]]
 
-        write = BulkWrite(self.producer, Records(places, keys, payloads[:count], headers), refused_bytes)
+        # The rows of records without a key leave without one. They share a partition, which keeps their order.
+        sent_keys = [None if device == KEY_PREFIX else key for device, key in zip(devices, keys, strict=False)]
+        write = BulkWrite(self.producer, Records(places, sent_keys, payloads[:count], headers), refused_bytes)
         write.run(TIMEOUT_S)
         self._error = write.error
         self._failed_topic = write.failed_topic

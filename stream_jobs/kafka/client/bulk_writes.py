@@ -26,7 +26,7 @@ class Records(NamedTuple):
     """Records as columns. `places` has each one's topic and partition."""
 
     places: Sequence[tuple[str, int]]
-    keys: Sequence[bytes]
+    keys: Sequence[bytes | None]
     values: Sequence[bytes]
     headers: Sequence[Headers]
 
@@ -106,7 +106,7 @@ class BulkWrite:
     def _measure(self, number: int) -> int:
         _, keys, values, headers = self._records
         header_bytes = sum(len(name) + len(value) for name, value in headers[number])
-        return len(keys[number]) + len(values[number]) + header_bytes
+        return len(keys[number] or b"") + len(values[number]) + header_bytes
 
     def _refuse(self, number: int) -> None:
         with self._changed:

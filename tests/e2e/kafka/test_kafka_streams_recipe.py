@@ -1,20 +1,26 @@
-"""The files of docs/recipes/kafka-streams.md must enrich orders on Apache Kafka as a stream-table join does."""
+"""The files of docs/recipes/kafka-streams.md must enrich orders and find unpaid purchases on Apache Kafka."""
 
 import json
 import random
+import struct
 import time
 import uuid
 from contextlib import closing
+from decimal import Decimal
 from typing import NamedTuple
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.serialization import MessageField
 
 import lake
+from tests.support.data.serializers import create_avro_writer, record_schema
 from tests.support.pages import blocks_of
 from tests.support.processes import ROOT
+from tests.support.services.apicurio import run_apicurio
 from tests.support.services.running_stack import RunningStack
+from tests.support.services.schema_registry import FakeRegistry
 from tests.support.wait import DEADLINE_S, until
 
 RECIPE = {block.title: block.text for block in blocks_of((ROOT / "docs/recipes/kafka-streams.md").read_text("utf-8"))}
@@ -193,3 +199,117 @@ def test_orders_that_arrive_before_their_customers_are_corrected_after_a_crash(s
     assert len({row_id for row_id, _ in contents}) == len(contents), "an id names one content"
     assert (count_rows(up, "orders"), count_rows(up, "customers")) == (len(shop.expected), shop.customer_records)
     assert count_rows(up, "dead_letters") == 0
+
+
+MONEY = {"type": "bytes", "logicalType": "decimal", "precision": 10, "scale": 2}
+MINUTE_MS = 60_000
+
+
+class Checkout:
+    """Writes purchases in Debezium's envelope and their payments, with Confluent's serializers."""
+
+    def __init__(self, servers, registry_url):
+        prefix = uuid.uuid4().hex[:8]
+        self.topics = {name: f"{prefix}-{name}" for name in ("purchases", "payments")}
+        self._url = registry_url
+        self._producer = Producer({"bootstrap.servers": servers, "log_level": 0, "enable.idempotence": True})
+        admin = AdminClient({"bootstrap.servers": servers, "log_level": 0})
+        for created in admin.create_topics([NewTopic(topic, 2, 1) for topic in self.topics.values()]).values():
+            created.result(DEADLINE_S)
+
+        key = record_schema("Key", id="long")
+        self._write_key = create_avro_writer(self._url, key, self.topics["purchases"], part=MessageField.KEY)
+        self._write_payment = create_avro_writer(
+            self._url, record_schema("Payment", amount=MONEY), self.topics["payments"]
+        )
+        self.set_columns(id="long", amount=MONEY)
+
+    def set_columns(self, **columns):
+        row = record_schema("Value", **columns)
+        envelope = record_schema("Envelope", before=["null", row], after=["null", "Value"], op="string")
+        self._write_change = create_avro_writer(self._url, envelope, self.topics["purchases"])
+
+    def change(self, op, row, time_ms):
+        key = self._write_key({"id": row["id"]})
+        change = {"op": op, "before": row if op == "d" else None, "after": None if op == "d" else row}
+        self._producer.produce(self.topics["purchases"], self._write_change(change), key, timestamp=time_ms)
+        if op == "d":
+            self._producer.produce(self.topics["purchases"], None, key, timestamp=time_ms)
+
+    def pay(self, row, time_ms):
+        payment = self._write_payment({"amount": row["amount"]})
+        self._producer.produce(self.topics["payments"], payment, struct.pack(">q", row["id"]), timestamp=time_ms)
+
+    def flush(self):
+        assert self._producer.flush(DEADLINE_S) == 0
+
+
+@pytest.fixture(params=["fake", pytest.param("apicurio", marks=pytest.mark.extended)])
+def registry_url(request, tmp_path):
+    if request.param == "apicurio":
+        with run_apicurio(tmp_path / "apicurio") as url:
+            yield url
+    else:
+        with FakeRegistry() as registry:
+            yield registry.url
+
+
+@pytest.fixture
+def checkout(kafka_session, registry_url):
+    return Checkout(kafka_session.bootstrap_servers, registry_url)
+
+
+@pytest.fixture
+def unpaid_up(kafka_session, registry_url, checkout, tmp_path):
+    settings = RECIPE["unpaid.toml"].replace("kafka.example:9092", kafka_session.bootstrap_servers)
+    settings = settings.replace("https://registry.example:8081", registry_url)
+    for name, topic in checkout.topics.items():
+        settings = settings.replace(f'kafka = "{name}"', f'kafka = "{topic}"')
+    (tmp_path / "unpaid.toml").write_text(settings, "utf-8")
+    (tmp_path / "unpaid.py").write_text(RECIPE["unpaid.py"], "utf-8")
+
+    options = ("--config", str(tmp_path / "unpaid.toml"), "--mqtt-port", "0", "--http-port", "0")
+    stack = RunningStack(tmp_path / "data", *options)
+    yield stack
+    if stack.product.alive:
+        stack.product.terminate()
+
+
+def select(up, sql):
+    with lake.open(up.directory / "lake") as here:
+        return [tuple(row.values()) for row in here.query(sql).dicts()]
+
+
+def test_avro_purchases_without_a_timely_payment_are_found_across_a_restart_and_a_new_schema(checkout, unpaid_up):
+    up = unpaid_up
+    hour_ago_ms = int(time.time() - 3600) * 1000
+    rows = [{"id": 70_000 + number, "amount": Decimal(number * 100 + 25).scaleb(-2)} for number in range(60)]
+    unpaid = []
+    for number, row in enumerate(rows):
+        time_ms = hour_ago_ms + 1000 * number
+        checkout.change("c", row, time_ms)
+        delay_ms = (MINUTE_MS, 15 * MINUTE_MS, 15 * MINUTE_MS + 1, None)[number % 4]
+        if delay_ms is not None:
+            checkout.pay(row, time_ms + delay_ms)
+        if delay_ms is None or delay_ms > 15 * MINUTE_MS:
+            unpaid.append((row["id"], float(row["amount"])))
+    checkout.change("d", rows[0], hour_ago_ms + 20 * MINUTE_MS)
+    checkout.flush()
+
+    up.start()
+    until(lambda: count_rows(up, "unpaid") >= len(unpaid), what="the unpaid purchases")
+    assert up.interrupt() == 0
+
+    checkout.set_columns(coupon=["null", "string"], id="long", amount=MONEY)
+    new_row = {"id": 2**40, "amount": Decimal("19.99"), "coupon": "SPRING"}
+    checkout.change("c", new_row, int(time.time()) * 1000)
+    checkout.pay(new_row, int(time.time()) * 1000)
+    checkout.flush()
+    up.start()
+    until(lambda: count_rows(up, "purchases") >= 63 and count_rows(up, "payments") >= 46, what="the new records")
+
+    expected = [(row["id"], "c", float(row["amount"]), row.get("coupon")) for row in (*rows, new_row)]
+    expected[-1:-1] = [(rows[0]["id"], "d", None, None), (rows[0]["id"], None, None, None)]
+    assert select(up, "SELECT id, op, amount, coupon FROM purchases ORDER BY ts") == expected
+    assert select(up, "SELECT id, amount FROM unpaid ORDER BY id") == unpaid
+    assert (count_rows(up, "payments"), count_rows(up, "dead_letters")) == (46, 0)

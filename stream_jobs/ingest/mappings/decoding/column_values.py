@@ -17,7 +17,7 @@ from edgewater import limits
 from edgewater.errors import DecodeError, quote_value
 from edgewater.protocol.reading_values import convert_message_text, to_reading_value
 from edgewater.protocol.sibling_columns import OddCell, choose_sibling, fit_declared_type
-from stream_jobs.ingest.mappings.definition.rules import RECORD_KEY, ColumnRule, MappingRule
+from stream_jobs.ingest.mappings.definition.rules import ColumnRule, MappingRule
 
 from .payload_times import parse_time_us
 from .payloads import find_field
@@ -111,23 +111,38 @@ def build_row(value: Any, rule: MappingRule, received_us: int) -> tuple[tuple[Ce
             cell = cell.value
         size += _CELL_BYTES + (len(cell.encode()) if isinstance(cell, str) else 0)
 
-    if odd_cells and len(cells) + odd_cells > ROW_COLUMNS_MAX:
-        raise DecodeError(
-            f"{len(cells)} columns and {odd_cells} siblings for values of other types, more than {ROW_COLUMNS_MAX}; "
-            "map fewer columns, or declare them as string"
-        )
+    if odd_cells:
+        _check_sibling_count(len(cells), odd_cells)
     return tuple(cells), size
 
 
+def _check_sibling_count(columns: int, siblings: int) -> None:
+    if columns + siblings > ROW_COLUMNS_MAX:
+        raise DecodeError(
+            f"{columns} columns and {siblings} siblings for values of other types, more than {ROW_COLUMNS_MAX}; "
+            "map fewer columns, or declare them as string"
+        )
+
+
 def fill_key_columns(
-    row: tuple[CellValue, ...], size: int, rule: MappingRule, key: str | None
+    row: tuple[CellValue, ...],
+    size: int,
+    rule: MappingRule,
+    keys: Sequence[tuple[int, ColumnRule, Any]],
+    received_us: int,
 ) -> tuple[tuple[CellValue, ...], int]:
-    """Return a result of `build_row()` with a Kafka record's key in each column of the type `key`."""
+    """Return a result of `build_row()` with the values from a Kafka record's key, each with its index and column."""
     cells = list(row)
-    for index, column in enumerate(rule.columns):
-        if column.path == RECORD_KEY and key is not None:
-            cells[index] = _to_text(key, column)
-            size += len(key.encode())
+    for index, column, value in keys:
+        if value is None:
+            continue
+        cell = cells[index] = _convert_cell(column, value, rule, received_us)
+        if isinstance(cell, OddCell):
+            _check_sibling_count(len(cells), sum(isinstance(other, OddCell) for other in cells))
+            size += _CELL_BYTES
+            cell = cell.value
+        if isinstance(cell, str):
+            size += len(cell.encode())
     return tuple(cells), size
 
 

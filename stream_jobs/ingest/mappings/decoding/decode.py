@@ -36,7 +36,7 @@ from edgewater.protocol.streams import READINGS
 from stream_jobs.ingest.mappings.definition.rules import Mapping, MappingRule
 from stream_jobs.ingest.mappings.definition.topic_patterns import FieldGetter, NameTemplate
 from stream_jobs.ingest.mappings.formats.detection import describe_binary
-from stream_jobs.ingest.mappings.formats.parsers import PARSERS
+from stream_jobs.ingest.mappings.formats.encodings import JSON_FORMATS, Encoding, skip_json_header
 from stream_jobs.ingest.mappings.formats.sparkplug_nodes import SparkplugNodes
 from stream_jobs.ingest.mappings.vendors.senml import is_senml, unpack_senml
 from stream_jobs.ingest.mappings.vendors.vendor_records import RECORD_NAME, VendorRecord, split_record
@@ -65,6 +65,7 @@ from .partial_letters import fits_into_letter
 from .payload_times import DstTime
 from .payloads import BinaryPayloadError, check_payload_size, decode_text, find_field
 from .reading_collector import READINGS_MAX, LeftOut, ReadingCollector, TopicRoute, describe_too_many_readings
+from .record_keys import RecordKeys
 from .uniform_decoder import UniformDecoder
 
 __all__ = ["DecodedItem", "MessageDecoder", "UniformItems"]
@@ -130,6 +131,9 @@ class MessageDecoder:
         self._only_paths = only_paths
         self._route_type = route_type
         self._has_key_column = mapping.has_key_column
+        self.encoding = Encoding(mapping.format, mapping.schema)
+        self.record_keys = RecordKeys(mapping)
+        self.skips_json_header = bool(mapping.kafka) and mapping.format in JSON_FORMATS
         self._keys = {id(rule): FieldKeys.create(rule) for rule in mapping.rules}
         self.sparkplug = SparkplugNodes(payload_bytes_max) if mapping.format == "sparkplug" else None
         self.payload_bytes_max = payload_bytes_max
@@ -162,6 +166,8 @@ class MessageDecoder:
                 return []  # The mapping skips this topic.
             if len(payload) > self.payload_bytes_max:  # This saves a call.
                 check_payload_size(payload, self.payload_bytes_max)
+            if self.skips_json_header and payload[:1] == b"\0":
+                payload = skip_json_header(payload)
 
             if route.fast_path is not None and (result := route.fast_path.read(payload, route.reading)) is not None:
                 rule = route.rule
@@ -188,7 +194,7 @@ class MessageDecoder:
 
             if self.mapping.format == "influx":
                 return self.lines.decode(topic, payload, received_us, precision)
-            value = PARSERS[self.mapping.format](payload)
+            value = self.encoding.parse(payload)
             if type(value) is float and (route.rule.texts or payload.strip().isalnum()):
                 value = self._restore_spelling(route.rule, value, payload)
         except BinaryPayloadError as error:
@@ -205,7 +211,7 @@ class MessageDecoder:
 
     def _restore_spelling(self, rule: MappingRule, number: float, payload: bytes) -> float | str:
         """Return the text of a plain value if its spelling matters. JSON takes `1.10` and `12E4` for floats."""
-        if rule.columns or self.mapping.format in ("msgpack", "cbor"):
+        if rule.columns or self.mapping.format in ("msgpack", "cbor", "avro", "protobuf"):
             return number
         text = decode_text(payload)
         return text if rule.texts or looks_like_id(text) else number
@@ -237,7 +243,7 @@ class MessageDecoder:
         """Return the cells and their size. The key completes a row, but by itself gives one only for a tombstone."""
         row, size = build_row(fields, rule, received_us)
         if self._has_key_column and (is_tombstone or any(cell is not None for cell in row)):
-            row, size = fill_key_columns(row, size, rule, self.mapping.key_text(topic))
+            row, size = fill_key_columns(row, size, rule, self.record_keys.read_columns(topic), received_us)
         if size > ITEM_BYTES_MAX:
             raise DecodeError(f"row of {size} bytes, more than {ITEM_BYTES_MAX}; map fewer fields")
         return row, size
@@ -402,7 +408,7 @@ class MessageDecoder:
 
     def resolve_device(self, rule: MappingRule, topic: str, field: FieldGetter) -> str:
         if self.mapping.device_is_key:
-            if key := self.mapping.key_for_topic(topic):
+            if (key := self.mapping.key_for_topic(topic)) or rule.columns:
                 return key_to_device(key)
             raise RejectError('the record has no key to name its device; set `device`, as in device = "{field:id}"')
         if rule.identity is None:

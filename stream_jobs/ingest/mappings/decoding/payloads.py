@@ -52,7 +52,9 @@ def to_json_float(number: float) -> float | str | None:
 
 
 def decode_text(payload: bytes) -> str:
-    """Return the payload as text without padding. Raise BinaryPayloadError if it is not UTF-8."""
+    """Return the payload as text without padding. Raise BinaryPayloadError if it is not UTF-8, or starts with NUL."""
+    if payload[:1] == b"\0":  # Without its zeros, the long 50 would be the text "2".
+        raise BinaryPayloadError("payload starts with a zero byte, so it is binary")
     try:
         return payload.decode().strip(_PADDING)
     except UnicodeDecodeError as error:

@@ -13,9 +13,11 @@ import msgspec
 
 from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.own_times import OWN_TIME_KEYS
 from edgewater.protocol.streams import READINGS
 from stream_jobs.ingest.mappings.definition.rules import Mapping, MappingRule
 from stream_jobs.ingest.mappings.definition.topic_patterns import FieldGetter
+from stream_jobs.ingest.mappings.formats.encodings import Encoding, skip_json_header
 from stream_jobs.ingest.mappings.vendors.senml import is_senml
 
 from .column_values import CellValue
@@ -24,18 +26,21 @@ from .json_fast_path import PAYLOAD_BYTES_MAX, read_flat_objects
 from .json_shapes import JsonShape, ObjectColumns
 from .live_times import read_time_columns
 from .ordered_groups import group_in_order
-from .payloads import parse_payload
+from .payloads import find_field, parse_payload
 from .reading_collector import READINGS_MAX, TopicRoute
 from .shape_learner import Forecast, LearnedShape, ShapeLearner, allows_shapes
 
 RUN_MESSAGES_MIN = 8
 """Fewer messages are decoded faster one by one than as columns."""
 _ARRAY_OBJECTS_MIN = 6
+_EXACT_INTEGER_END = 1 << 53
 _split_array = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 
 class _GeneralDecoder(Protocol):
     mapping: Mapping
+    encoding: Encoding
+    skips_json_header: bool
     payload_bytes_max: int
     routes: dict[str, TopicRoute | None]
 
@@ -73,7 +78,8 @@ class UniformDecoder:
         mapping = general.mapping
         self._rule_ids: set[int] = set()
         """The rules that allow shapes."""
-        if is_enabled and mapping.format == "json":
+        has_typed_rows = mapping.schema is not None and mapping.stream != READINGS
+        if is_enabled and (mapping.format == "json" or has_typed_rows):
             self._rule_ids = {id(rule) for rule in mapping.rules if allows_shapes(rule)}
 
     # Runs of MQTT messages
@@ -192,6 +198,8 @@ class UniformDecoder:
         rule = routes[0].rule
         if id(rule) not in self._rule_ids or any(route.rule is not rule for route in routes):
             return None
+        if general.skips_json_header and payloads[0][:1] == b"\0":
+            payloads = [*map(skip_json_header, payloads)]
         devices = [route.device for route in routes]
         if rule.columns:
             return self._decode_rows(rule, topics, devices, payloads, received_us)
@@ -222,7 +230,8 @@ class UniformDecoder:
         mapping = self._general.mapping
         if mapping.preset or mapping.ends_offline or rule.value or rule.items:
             return None
-        if (flat := read_flat_objects(payloads)) is None:
+        flat = read_flat_objects(payloads) if mapping.schema is None else self._read_typed_objects(rule, payloads)
+        if flat is None:
             return None
 
         objects, fields = flat
@@ -234,6 +243,27 @@ class UniformDecoder:
             return None  # Nothing in that message is mapped.
         items = self._to_items(rule, topics, devices, ObjectColumns(len(rows), fields, {}, {}, 0), received_us)
         return None if items is None else items._replace(rows=rows)
+
+    def _read_typed_objects(
+        self, rule: MappingRule, payloads: Sequence[bytes]
+    ) -> tuple[list[dict[str, Any]], dict[str, list[Any]]] | None:
+        """Like `read_flat_objects()`, for a format with a schema. The fields are those of the device and the time."""
+        try:
+            objects = [*map(self._general.encoding.parse, payloads)]
+        except DecodeError:
+            return None
+        if any(type(value) is not dict for value in objects):
+            return None
+
+        own_time_keys = OWN_TIME_KEYS if rule.finds_own_time and not rule.time else ()
+        present_keys = {*itertools.chain.from_iterable(objects)}.intersection(own_time_keys)
+        fields = {}
+        for path in {rule.time, *rule.device.fields, *present_keys} - {""}:
+            column = fields[path] = [find_field(value, path) for value in objects]
+            types = {*map(type, column)}
+            if types != {str} and not (types == {int} and max(map(abs, column)) < _EXACT_INTEGER_END):
+                return None
+        return objects, fields
 
     # Arrays
 

@@ -32,6 +32,7 @@ from stream_jobs.ingest.mappings.decoding.payload_times import check_time_format
 from stream_jobs.ingest.mappings.decoding.scaling import ReadingScales
 from stream_jobs.ingest.mappings.decoding.series_names import SeriesNaming
 from stream_jobs.ingest.mappings.decoding.spellings import TextFields
+from stream_jobs.ingest.mappings.formats.encodings import SERIALIZER_FORMATS
 from stream_jobs.ingest.mappings.formats.parsers import FORMATS
 
 from .added_topics import leave_topics_to_others
@@ -44,6 +45,7 @@ from .key_checks import (
 )
 from .presets import PRESETS, Preset
 from .rules import RECORD_KEY, AddedTopics, ColumnRule, Mapping, MappingRule
+from .schema_config import parse_key_format, parse_schemas
 from .source_config import check_broker_urls, parse_http_token, parse_kafka_topic, parse_source, parse_topic_filters
 from .topic_patterns import NameTemplate, compile_pattern
 
@@ -161,6 +163,8 @@ def _parse_mapping(table: TomlTable, folder: Path, project_zone: str) -> Mapping
         rules = (adapt_to_line_protocol(rules[0], _parse_series_naming(table), has_reading="reading" in table),)
 
     added_topics = _choose_added_topics(table, preset)
+    key_format = parse_key_format(table)
+    schemas = parse_schemas(table, folder)
     mapping = Mapping(
         name=name,
         topics=(*topics, *added_topics.filters) if added_topics else topics,
@@ -175,6 +179,9 @@ def _parse_mapping(table: TomlTable, folder: Path, project_zone: str) -> Mapping
         stream=stream,
         preset=preset_name,
         format=payload_format,
+        schema=schemas.value,
+        key_format=key_format,
+        key_schema=schemas.key,
         rebirth=_parse_rebirth(table, payload_format),
         keep_alive=_parse_portal_ids(table),
         ignore_topics=(*(preset.ignore_topics if preset else ()), *ignored),
@@ -184,7 +191,7 @@ def _parse_mapping(table: TomlTable, folder: Path, project_zone: str) -> Mapping
         warnings=warnings,
         place=table.location(),
         user_words=tuple(table.values.get("values", ())),
-        definition=repr(table.values),
+        definition=repr(table.values) + schemas.digest,
     )
     if warning := describe_doubled_values(mapping):
         return dataclasses.replace(mapping, warnings=(*warnings, f"{warning} ({table.location('topic')})"))
@@ -238,8 +245,8 @@ _FORMAT_PRESETS = {"influx": "telegraf", "sparkplug": "sparkplug"}
 
 def _parse_format(table: TomlTable) -> str:
     name: str = table.values.get("format", "json")
-    if name not in FORMATS:
-        table.fail(format_unknown("format", name, list(FORMATS)), "format")
+    if name not in FORMATS + SERIALIZER_FORMATS:
+        table.fail(format_unknown("format", name, [*FORMATS, *SERIALIZER_FORMATS]), "format")
     if name in _FORMAT_PRESETS and table.values.get("preset", _FORMAT_PRESETS[name]) != _FORMAT_PRESETS[name]:
         table.fail(f"format {name} works without a preset, or with {_FORMAT_PRESETS[name]}", "preset")
     return name
@@ -280,7 +287,7 @@ def _parse_columns(table: TomlTable, stream: str) -> tuple[ColumnRule, ...]:
         table.fail(f"{len(columns)} columns; at most {BATCH_COLUMNS_MAX - 1} are allowed", "columns")
 
     rules = tuple(_parse_column(table, name, declared) for name, declared in columns.items())
-    if rules and all(rule.path == RECORD_KEY for rule in rules):
+    if rules and all(rule.is_key for rule in rules):
         table.fail('columns has only the key; add a field of the payload, as in action = "string"', "columns")
     return rules
 
@@ -297,26 +304,39 @@ def _parse_column(table: TomlTable, name: str, declared: Any) -> ColumnRule:
 
     if isinstance(declared, str):
         declared = {"type": declared}
-    if not isinstance(declared, dict) or set(declared) - {"type", "field"} or "type" not in declared:
+    if not isinstance(declared, dict) or set(declared) - {"type", "field", "key"} or "type" not in declared:
         table.fail(f'column {name} is {quote_value(declared)}; write {name} = "int64"', "columns", name)
     if not isinstance(declared["type"], str):
         table.fail(f'column {name}: type is {quote_value(declared["type"])}; write type = "int64"', "columns", name)
     if declared["type"] not in COLUMN_TYPES:
         table.fail(format_unknown("type", declared["type"], list(COLUMN_TYPES)), "columns", name)
 
-    if declared["type"] == "key":
-        if "kafka" not in table:
-            table.fail(
-                f'column {name}: the type key is for a mapping of a Kafka topic; write "string"', "columns", name
-            )
-        if "field" in declared:
-            table.fail(f"column {name} has the record's key, which is no field; remove `field`", "columns", name)
-        return ColumnRule(name, "string", RECORD_KEY)
+    if declared["type"] == "key" or declared.get("key", False) is not False:
+        return _parse_key_column(table, name, declared)
 
     path = declared.get("field", name)
     if not isinstance(path, str) or not path:
         table.fail(f'column {name}: field is {quote_value(path)}; write field = "a.b"', "columns", name)
     return ColumnRule(name, declared["type"], path)
+
+
+def _parse_key_column(table: TomlTable, name: str, declared: dict[str, Any]) -> ColumnRule:
+    if "kafka" not in table and declared["type"] == "key":
+        table.fail(f'column {name}: the type key is for a mapping of a Kafka topic; write "string"', "columns", name)
+    if "kafka" not in table:
+        table.fail(f"column {name}: `key` is for a mapping of a Kafka topic", "columns", name)
+    if "field" in declared:
+        table.fail(f"column {name} has the record's key, which is no field; remove `field`", "columns", name)
+
+    column_type = "string" if declared["type"] == "key" else declared["type"]
+    key = declared.get("key", True)
+    if key is True:
+        return ColumnRule(name, column_type, RECORD_KEY)
+    if not isinstance(key, str) or not key:
+        table.fail(f'column {name}: key is {quote_value(key)}; write key = true, or key = "id"', "columns", name)
+    if "key_format" not in table:
+        table.fail(f'column {name} has a field of the key, which needs a key_format such as "json"', "columns", name)
+    return ColumnRule(name, column_type, RECORD_KEY, key)
 
 
 def _apply_overrides(rule: MappingRule, table: TomlTable, columns: tuple[ColumnRule, ...]) -> MappingRule:

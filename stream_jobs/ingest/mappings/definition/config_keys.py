@@ -6,6 +6,7 @@ from typing import Any
 from edgewater.errors import RejectError, SettingsError, quote_value
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_table import TomlTable
+from stream_jobs.ingest.mappings.formats.encodings import SERIALIZER_FORMATS
 from stream_jobs.ingest.mappings.formats.parsers import FORMATS
 
 from .presets import PRESETS
@@ -26,7 +27,23 @@ KEYS: Map[str, tuple[str, str]] = {
     "ca_file": ("text", "PEM file with the CAs of that Kafka (default: the system's)"),
     "http_token": ("text", 'take HTTP requests with this token instead: "file:PATH" or "env:NAME"; see docs/http.md'),
     "preset": ("text", f"a built-in mapping: {', '.join(PRESETS)}"),
-    "format": ("text", f"encoding of the payloads: {', '.join(FORMATS)} (default: json, or a plain value)"),
+    "format": (
+        "text",
+        f"encoding of the payloads: {', '.join(FORMATS + SERIALIZER_FORMATS)} (default: json, or a plain value)",
+    ),
+    "key_format": (
+        "text",
+        "encoding of a Kafka record's key, for the columns that have it; as `format` (default: text)",
+    ),
+    "schema_registry": ("text", "for avro and protobuf: the URL of a schema registry with Confluent's protocol"),
+    "registry_user": ("text", "the user name at that registry"),
+    "registry_password": ("text", 'that user\'s password: "file:PATH" or "env:NAME"'),
+    "registry_ca_file": ("text", "PEM file with the CAs of that registry (default: the system's)"),
+    "registry_identity": ("text", "folder with the TLS key, certificate and CAs, if that registry requires them"),
+    "schema": ("text", "instead of a registry: the file with the Avro schema, or with Protobuf's descriptor set"),
+    "message": ("text", "the payloads' message in that descriptor set, such as shop.Order"),
+    "key_schema": ("text", "as `schema`, for keys"),
+    "key_message": ("text", "as `message`, for keys"),
     "rebirth": (
         "boolean",
         "for format sparkplug over MQTT: ask a node for its births if its aliases are unknown (default: true)",
@@ -63,7 +80,10 @@ KEYS: Map[str, tuple[str, str]] = {
     "scale": ("table", 'reading = the factor for its values, as in { temperature = 0.1, "*.voltage" = 0.001 }'),
     "offset": ("table", "reading = the number to add to its values, after the scale"),
     "ends_offline": ("list", "readings whose values end when their device goes offline, in place of the preset's"),
-    "columns": ("table", 'column = type, or { type = "int64", field = "a.b" }; for streams other than readings'),
+    "columns": (
+        "table",
+        'column = type, or { type = "int64", field = "a.b" } or key = true; for streams other than readings',
+    ),
 }
 """Maps each key to its TOML type and its description."""
 

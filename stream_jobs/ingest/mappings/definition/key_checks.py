@@ -47,6 +47,9 @@ def find_useless_keys(values: Map[str, Any], preset: str, rules: Sequence[Mappin
     if preset != "telegraf" and values.get("format") != "influx":
         reasons |= dict.fromkeys(("tags", "tag_keys"), 'it is for format = "influx" and preset = "telegraf"')
 
+    if not any(map(_is_key_column, values.get("columns", {}).values())) and "kafka" in values:
+        reasons |= dict.fromkeys(("key_format", "key_schema", "key_message"), "no column has the record's key")
+
     if has_columns:
         for_columns = f"it is for readings, and stream {values['stream']} has columns"
         reasons |= dict.fromkeys(_READING_KEYS, for_columns)
@@ -54,6 +57,12 @@ def find_useless_keys(values: Map[str, Any], preset: str, rules: Sequence[Mappin
             reasons["ignore"] = for_columns
 
     return {key: reason for key, reason in reasons.items() if key in values}
+
+
+def _is_key_column(declared: Any) -> bool:
+    if isinstance(declared, dict):
+        return declared.get("type") == "key" or bool(declared.get("key"))
+    return bool(declared == "key")
 
 
 def find_useless_entries(values: Map[str, Any]) -> Iterator[tuple[str, str]]:

@@ -15,6 +15,7 @@ from edgewater.protocol.streams import READINGS
 from stream_jobs.ingest.mappings.decoding.scaling import ReadingScales
 from stream_jobs.ingest.mappings.decoding.series_names import SeriesNaming
 from stream_jobs.ingest.mappings.decoding.spellings import TextFields
+from stream_jobs.ingest.mappings.formats.encodings import SchemaSource
 from stream_jobs.kafka.connection import KafkaConnection
 
 from .sender_identities import Identify
@@ -22,9 +23,10 @@ from .topic_patterns import NameTemplate, compile_pattern, topic_matches
 
 READINGS_TEXT = "readings_text"
 RECORD_KEY = "{record key}"
-"""The path of a column of the type `key`, which is a string column that has the key of a Kafka record."""
+"""The path of a column that comes from the key of a Kafka record."""
 _KEY_BYTES_MAX = 16_384
 _ESCAPED_BYTE = re.compile(rb"\\x(5c|[89a-f][0-9a-f])")
+_AMBIGUOUS_BACKSLASH = re.compile(rb"\\(?=x(?:5c|[89a-f][0-9a-f]))")
 
 Unpack = Callable[[str, Any, int], list[Any]]
 """Splits a vendor's format into messages. It takes (topic, parsed payload, time of receipt in microseconds)."""
@@ -37,6 +39,12 @@ class ColumnRule:
     name: str
     type: str
     path: str
+    key_field: str = ""
+    """For a column from the key, the path inside the decoded key, or "" for all of it."""
+
+    @property
+    def is_key(self) -> bool:
+        return self.path == RECORD_KEY
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -134,6 +142,10 @@ class Mapping:
     preset: str = ""
     format: str = "json"
     """The encoding of the payloads; see `formats/parsers.py`."""
+    schema: SchemaSource | None = None
+    key_format: str = ""
+    """The encoding of the keys, or "" for text. It matters only to columns."""
+    key_schema: SchemaSource | None = None
     rebirth: bool = False
     """Whether to ask a Sparkplug node for its birth messages when its aliases are not known."""
     keep_alive: tuple[str, ...] = ()
@@ -174,7 +186,7 @@ class Mapping:
 
     @property
     def has_key_column(self) -> bool:
-        return any(column.path == RECORD_KEY for column in self.rules[0].columns)
+        return any(column.is_key for column in self.rules[0].columns)
 
     @property
     def uses_whole_key(self) -> bool:
@@ -216,16 +228,18 @@ class Mapping:
         key = key[:_KEY_BYTES_MAX]
         if self.device_is_key:
             key = key.replace(b"\\", b"\\x5c")  # Dead letters keep only the topic, so it must give the key back.
+        elif self.key_format:
+            key = _AMBIGUOUS_BACKSLASH.sub(rb"\\x5c", key)  # Other backslashes stay, because `device` may use them.
         text = key.decode("utf-8", "backslashreplace")
         return text if self.topic_in_key else f"{self.kafka}/{text}"
 
     def key_for_topic(self, topic: str) -> bytes:
         """Return the key that `topic_for_key()` was given. Raise DecodeError if it may have been cut.
 
-        Bytes that are not UTF-8 stay escaped, unless the key is the device.
+        Bytes that are not UTF-8 stay escaped, unless the key is the device or has a format.
         """
         key = (topic if self.topic_in_key else topic[len(self.kafka) + 1 :]).encode("utf-8", "backslashreplace")
-        if self.device_is_key and "\\" in topic:
+        if (self.device_is_key or self.key_format) and "\\" in topic:
             key = _ESCAPED_BYTE.sub(lambda match: bytes([int(match[1], 16)]), key)
         if len(key) >= _KEY_BYTES_MAX:
             raise DecodeError(

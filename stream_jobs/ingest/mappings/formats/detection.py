@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError
 from stream_jobs.ingest.mappings.decoding.units import split_unit
+from stream_jobs.kafka.schema_registry import read_schema_id
 
 from .delimited_text import is_decimal
 from .parsers import PARSERS
@@ -61,7 +62,11 @@ def describe_binary(topic: str, payload: bytes) -> str:
     for magic, compression in _COMPRESSIONS.items():
         if payload.startswith(magic):
             return f"it is compressed with {compression}, which mappings do not read"
-    return "it is not recognized as msgpack, cbor or sparkplug, the binary values of `format`"
+    if len(payload) in (4, 8):
+        return f'if it is an integer from one of Kafka\'s serializers, write format = "int{8 * len(payload)}"'
+    if read_schema_id(payload):
+        return 'it starts with the header of a schema registry: set schema_registry, and format = "avro" or "protobuf"'
+    return "it is not recognized as msgpack, cbor or sparkplug; avro and protobuf need their `format` and a schema"
 
 
 def _parse_all(name: str, payloads: Sequence[bytes], parse: Callable[[bytes], Any] | None = None) -> DetectedFormat:

@@ -46,7 +46,7 @@ from .recording_times import DecodedMessage, RecordingTimes, plan_local_times
 _LINE_PROTOCOL = "line protocol"
 _ANNOTATED_CSV = "annotated CSV"
 _RECORDING = "recorded messages"
-_BINARY_FORMATS = ("msgpack", "cbor", "sparkplug")
+_BINARY_FORMATS = ("msgpack", "cbor", "sparkplug", "avro", "protobuf", "int32", "int64")
 _TOPIC_LEVEL = re.compile(r"\{[-\d:]")
 _NEVER_RECEIVED_US = -(1 << 101)
 """No time that is relative to this one is valid, as those of SenML can be."""

@@ -34,6 +34,7 @@ from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 from stream_jobs.cluster.hosts import qualify_name
 from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
+from stream_jobs.ingest.mappings.decoding.record_keys import CONTROL_BYTES, KEY_FORMAT_ADVICE
 from stream_jobs.ingest.mappings.definition.rules import Mapping
 from stream_jobs.ingest.mappings.message_handler import MappingMessageHandler
 from stream_jobs.ingest.mappings.settings import MappingSettings
@@ -43,6 +44,7 @@ from stream_jobs.ingest.mappings.writing.log_writer import MappingLogWriter
 from stream_jobs.ingest.mappings.writing.mapped_batch import MappedBatch, PendingMessage
 from stream_jobs.kafka.client import OFFSET_METADATA_BYTES_MAX, SourceOffset, TopicReader, TopicRecord
 from stream_jobs.kafka.client.access_check import AccessChecker
+from stream_jobs.kafka.schema_registry import RegistryError
 from stream_jobs.service_alerts import DataLoss
 
 from .checkpoints import VERSION_BATCH_PER_DEVICE, ChunkPlan, SingleSessionNumbering, compute_chunk_digest
@@ -68,6 +70,7 @@ _MISSING_TOPIC_INTERVAL_S = 1.0
 """The time between checks for a topic that does not exist yet."""
 _PROBE_INTERVAL_S = 5.0
 """After this long without a record, the mapping checks that its cluster still answers."""
+_KEY_ALARM_INTERVAL_S = 3600.0
 _COMMIT_INTERVAL_S = 3600.0
 """Offsets are recommitted this often, because Kafka expires those of a group that commits nothing for a week."""
 
@@ -90,6 +93,8 @@ class KafkaMapping:
         self.waiting_for = ""
         self.unreadable_problem = ""
         """Which partitions are stuck at a batch that cannot be read, and why."""
+        self.registry_problem = ""
+        """Why the records wait for their schema."""
         self.unacknowledged = 0
         self.failure: BaseException | None = None
 
@@ -110,6 +115,7 @@ class KafkaMapping:
         """The partitions whose position has not been committed yet."""
         self._ties: dict[int, TiedTimes] = defaultdict(TiedTimes)
         self._committed_at_s = 0.0
+        self._key_alarm_at_s = 0.0
         self._is_cluster_answering = True
         self._probe_at_s = 0.0
 
@@ -365,6 +371,8 @@ class KafkaMapping:
         self, reader: TopicReader, partition: int, records: Sequence[TopicRecord], plan: ChunkPlan | None = None
     ) -> None:
         """Append the rows of these records, chunk by chunk. `plan` is an earlier process's plan for them."""
+        self._wait_for_schemas(reader, records)
+        self._report_binary_keys(records)
         delays_us = self._ties[partition].compute_delays_us(records) if self.mapping.stores_tombstones else []
         while records:
             time_us = self._clock.time_us() if plan is None else plan.time_us
@@ -396,6 +404,41 @@ class KafkaMapping:
             delays_us = delays_us[record_count:]
             plan = None
 
+    def _wait_for_schemas(self, reader: TopicReader, records: Sequence[TopicRecord]) -> None:
+        """Fetch the records' schemas before a plan is committed, so that an outage never decides what a chunk has."""
+        backoff = Backoff(*_RETRY_S)
+        while True:
+            decoder = self._handler.decoder
+            try:
+                decoder.encoding.fetch_schemas(record.value for record in records)
+                decoder.record_keys.encoding.fetch_schemas(record.key for record in records)
+            except RegistryError as error:
+                if not self.registry_problem:
+                    _log.warning("mapping %s: %s", self.mapping.name, error)
+                self.registry_problem = f"waits for a schema: {error}; its records stay in {self.mapping.kafka}"
+            else:
+                self.registry_problem = ""
+                return
+
+            self._commit_positions(reader)
+            if self._stopping.wait(backoff.next_s()):
+                raise RetryError("stopped while it waited for a schema")
+            if (edited := self._latest_handler).mapping.name == self.mapping.name:
+                self._handler = edited  # An edit may have corrected the registry's address or login.
+                self.mapping = edited.mapping
+
+    def _report_binary_keys(self, records: Sequence[TopicRecord]) -> None:
+        """Raise an alert, at most once an hour, if a column gets keys as text that are not text."""
+        now_s = self._clock.monotonic_s()
+        if self.mapping.key_format or not self.mapping.has_key_column or now_s < self._key_alarm_at_s:
+            return
+        if CONTROL_BYTES.search(b"".join(record.key or b"" for record in records)):
+            self._key_alarm_at_s = now_s + _KEY_ALARM_INTERVAL_S
+            self._alarm(
+                f"mapping {self.mapping.name}: the keys of {self.mapping.kafka} have control bytes, so their column "
+                f"will not match in a join; {KEY_FORMAT_ADVICE}"
+            )
+
     def _decode_as_earlier(self, records: Sequence[TopicRecord], plan: ChunkPlan, session: str) -> _Chunk | None:
         """Return the chunk as a release up to 0.9 has read it, if that gives the batches of `plan`."""
         handler = self._handler
@@ -406,6 +449,8 @@ class KafkaMapping:
             owners=handler.owner_file.owners,
             route_type=EarlierTopicRoute,
         )
+        handler.decoder.encoding = decoder.encoding  # These have the chunk's schemas.
+        handler.decoder.record_keys = decoder.record_keys
         try:
             record_count, batches, dead_letters = self._decode_chunk(
                 records, plan.time_us, session, skips_tombstones=True

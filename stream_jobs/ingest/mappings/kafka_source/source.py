@@ -86,8 +86,8 @@ class KafkaSource(MappingSource):
         entry["kafka"] = reader.mapping.kafka
         entry["state"] = reader.state
         entry["unacknowledged"] = reader.unacknowledged
-        if reader.unreadable_problem:
-            entry["problem"] = reader.unreadable_problem
+        if problem := reader.registry_problem or reader.unreadable_problem:
+            entry["problem"] = problem
         if entry["state"] == "disconnected":
             entry["outage"] = "its Kafka cluster does not answer"
         elif entry["state"] == "waiting":

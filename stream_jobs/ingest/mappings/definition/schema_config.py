@@ -1,0 +1,115 @@
+"""Parse the keys of a `[[mappings]]` table that say how keys are encoded, and where schemas are."""
+
+import hashlib
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+from edgewater.settings.secret_references import SECRET_PREFIXES
+from edgewater.settings.toml_table import TomlTable
+from stream_jobs.ingest.mappings.formats.encodings import SCHEMA_FORMATS, SERIALIZER_FORMATS, Encoding, SchemaSource
+from stream_jobs.ingest.mappings.formats.parsers import PARSERS
+from stream_jobs.ingest.mappings.formats.typed_values import InvalidSchemaError
+from stream_jobs.kafka.schema_registry import RegistrySettings
+
+from .config_keys import format_unknown
+
+_KEY_FORMATS = (*PARSERS, *SERIALIZER_FORMATS)
+_REGISTRY_KEYS = ("registry_user", "registry_password", "registry_ca_file", "registry_identity")
+
+
+class Schemas(NamedTuple):
+    value: SchemaSource | None
+    key: SchemaSource | None
+
+    @property
+    def digest(self) -> str:
+        """Changes with the content of the files, and is empty without any."""
+        return "".join(hashlib.sha256(source.content).hexdigest() for source in self if source and source.path)
+
+
+def parse_key_format(table: TomlTable) -> str:
+    name = table.text("key_format")
+    if "key_format" in table and "kafka" not in table:
+        table.fail('key_format is for a mapping of a Kafka topic; write kafka = "..." too', "key_format")
+    if "key_format" in table and name not in _KEY_FORMATS:
+        table.fail(format_unknown("key_format", name, list(_KEY_FORMATS)), "key_format")
+    return name
+
+
+def parse_schemas(table: TomlTable, folder: Path) -> Schemas:
+    registry = _parse_registry(table, folder)
+    return Schemas(_parse_source(table, "", registry, folder), _parse_source(table, "key_", registry, folder))
+
+
+def _parse_source(
+    table: TomlTable, prefix: str, registry: RegistrySettings | None, folder: Path
+) -> SchemaSource | None:
+    format_key, schema_key, message_key = (f"{prefix}{key}" for key in ("format", "schema", "message"))
+    name = table.text(format_key)
+    if message_key in table and not (name == "protobuf" and schema_key in table):
+        table.fail(f'{message_key} is for {format_key} = "protobuf" with a descriptor set in {schema_key}', message_key)
+    if name not in SCHEMA_FORMATS:
+        if schema_key in table:
+            table.fail(f'{schema_key} is for {format_key} = "avro" or "protobuf"', schema_key)
+        return None
+
+    if schema_key not in table:
+        if registry is None:
+            table.fail(f'{format_key} {name} needs schema_registry = "URL" or {schema_key} = "FILE"', format_key)
+        return SchemaSource(registry=registry)
+    if name == "protobuf" and message_key not in table:
+        table.fail(f'name the message in the descriptor set, as in {message_key} = "shop.Order"', schema_key)
+
+    path = (folder / Path(table.text(schema_key)).expanduser()).absolute()
+    try:
+        source = SchemaSource(path=str(path), content=path.read_bytes(), message=table.text(message_key))
+        Encoding(name, source)
+    except OSError as error:
+        table.fail(f"{schema_key} {path} cannot be read: {error.strerror}", schema_key)
+    except InvalidSchemaError as error:
+        table.fail(f"{schema_key} {path} cannot be used: {error}", schema_key)
+    return source
+
+
+def _parse_registry(table: TomlTable, folder: Path) -> RegistrySettings | None:
+    """No error shows the URL or the password, because either may be a secret."""
+    if "schema_registry" not in table:
+        for key in _REGISTRY_KEYS:
+            if key in table:
+                table.fail(f'{key} is for a schema registry; write schema_registry = "URL" too', key)
+        return None
+
+    url = table.text("schema_registry")
+    if "@" in url:
+        table.fail("write the registry's login in registry_user and registry_password", "schema_registry")
+    if not _is_web_address(url):
+        table.fail('write a URL, as in schema_registry = "https://registry.example:8081"', "schema_registry")
+    if ("registry_user" in table) != ("registry_password" in table):
+        table.fail("a login needs both registry_user and registry_password", "schema_registry")
+    if "registry_password" in table and not table.text("registry_password").startswith(SECRET_PREFIXES):
+        table.fail(
+            'this file gets copied and displayed, so write registry_password = "file:PATH" or "env:NAME"',
+            "registry_password",
+        )
+    for key in ("registry_ca_file", "registry_identity"):
+        if key in table and not url.startswith("https:"):
+            table.fail(f"{key} is for TLS, so schema_registry must start with https://", key)
+
+    return RegistrySettings(
+        url=url,
+        user=table.text("registry_user"),
+        password=table.text("registry_password"),
+        ca_file=table.text("registry_ca_file"),
+        identity=table.text("registry_identity"),
+        folder=str(folder.absolute()),
+    )
+
+
+def _is_web_address(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+        has_host = bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        return False
+    return has_host and url.startswith(("http://", "https://")) and not (parts.query or parts.fragment)
