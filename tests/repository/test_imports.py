@@ -215,9 +215,10 @@ def test_only_the_loaders_of_users_files_change_what_an_import_finds() -> None:
     """A hook or a placeholder also applies to the receivers, steps and functions that run in the same process."""
     changes_imports = re.compile(r"sys\.(meta_path|path_hooks|modules\[[^]]+\] =|modules\.(setdefault|update))")
     files = {relative(path) for path in python_files(*PACKAGES) if changes_imports.search(path.read_text("utf-8"))}
-    # The hook of `module_copies.py` serves both loaders, and answers only for the folder of a user's file.
+    # The hook of `module_copies.py` serves the first two loaders, and answers only for the folder of a user's file.
     assert files == {
         "edge_agent/functions/loader.py",
         "stream_jobs/jobs/loader.py",
+        "stream_jobs/ingest/mappings/decoders/child.py",
         "edgewater/system/shared_files/module_copies.py",
     }

@@ -35,6 +35,7 @@ class Wakeup:
         self._woken = False
 
     def close(self) -> None:
-        """Close the pipe. No thread may call `wake()` afterwards."""
+        """Close the pipe. A `wake()` that starts afterwards does nothing."""
+        self._woken = True
         os.close(self._reader)
         os.close(self._writer)

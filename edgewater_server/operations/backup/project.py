@@ -1,7 +1,8 @@
-"""Put the user's settings, functions and jobs into a backup, and write them back into a project that has no settings.
+"""Put the user's settings and programs into a backup, and write them back into a project that has no settings.
 
 A backup has the versions that last worked (`kept_versions.py`) as plain files. The secrets that the settings refer to
 are not among them. The files may still contain passwords, so only their owner can read them, also after a restore.
+The mappings' decoders and schemas are taken as they are saved, because that is the version in use.
 
 Guarantees: a restore replaces no file, and writes only inside the project's folder. Each file appears complete, and the
 settings come last, so the next restore finishes what an interrupted one has begun.
@@ -31,6 +32,7 @@ from edgewater_server.stack.kept_versions import SETTINGS, KeptVersions
 from edgewater_server.stack.settings_file import read_settings
 from edgewater_server.stack.watched_files import Program, Version, parse_tables, read_file, read_program
 from edgewater_server.stack_files.manifest import Manifest
+from stream_jobs.ingest.mappings.definition.mapping_files import list_decoder_files, list_schema_files
 
 PROJECT_FOLDER = "edgewater-project"
 """The folder of a backup that has the project's files."""
@@ -78,10 +80,18 @@ def _collect_versions(directory: Path, warn: Callable[[str], None]) -> dict[Prog
 
     kept_paths = {program.path for program in versions}
     for settings in [program for program in versions if program.kind == SETTINGS]:
-        for path in _list_programs(settings.path, versions[settings]):
+        tables = parse_tables(settings.path, versions[settings].files[settings.path])
+        folder = settings.path.parent
+        for path in [*_list_programs(settings.path, versions[settings]), *list_decoder_files(tables, folder)]:
             if path not in kept_paths:
                 add_saved(Program("", path), read_program)
+        for path in list_schema_files(tables, folder):
+            add_saved(Program("", path), _read_schema)
     return versions
+
+
+def _read_schema(path: Path) -> Version:
+    return Version({path: read_file(path)})
 
 
 def _list_programs(path: Path, settings: Version) -> list[Path]:

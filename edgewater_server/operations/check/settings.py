@@ -27,6 +27,7 @@ from edgewater_server.stack.absent_secrets import find_absent_secrets, is_specia
 from edgewater_server.stack.settings_check import add_location, errors_in_section, load_sections
 from edgewater_server.stack_files.configuration import StackConfig
 from lake.compaction.retention_policy import parse_retention
+from stream_jobs.ingest.mappings.decoders.batches import load_decoders
 from stream_jobs.ingest.mappings.definition.config import load_mappings
 from stream_jobs.ingest.mappings.definition.rules import Mapping
 from stream_jobs.ingest.mappings.settings import MappingSettings
@@ -134,6 +135,7 @@ def _check_mappings(file: Path, findings: Findings) -> None:
     for mapping in mappings:
         findings.streams.add(mapping.stream)
         findings.warnings += [f"{mapping.place}: mapping {mapping.name}: {warning}" for warning in mapping.warnings]
+    load_decoders(decoder for mapping in mappings for decoder in mapping.decoders)
 
     if http_mappings := [mapping for mapping in mappings if mapping.http_token]:
         with errors_in_section(file, "mapping"):

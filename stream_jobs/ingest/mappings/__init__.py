@@ -4,7 +4,7 @@ The messages come from MQTT (Zigbee2MQTT, Tasmota, plain numbers and so on), a K
 `service.py` is the process, and docs/mappings.md is the user's guide. A message passes through these in order:
 
     mqtt_source/, kafka_source/, http_source/   receive it, and give it to `message_handler.py`
-    formats/, vendors/                          parse its payload
+    formats/, decoders/, vendors/               parse its payload
     decoding/                                   turns it into rows, by a rule from `definition/`
     liveness/                                   tells whether it is a sign of life, or ends a device's values
     writing/                                    batches the rows, and appends them to the log

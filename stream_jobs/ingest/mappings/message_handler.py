@@ -39,6 +39,8 @@ from stream_jobs.ingest.mappings.definition.rules import Mapping
 
 from .counters import MappingCounters
 from .dead_letter_encoder import DeadLetterEncoder
+from .decoders.batches import DecoderInput
+from .decoders.names import is_decoder
 from .decoding.line_decoder import DecodedLines
 from .enrolled_devices import Sender
 from .formats.sparkplug_protobuf import encode_rebirth_request
@@ -48,6 +50,7 @@ from .liveness.availability import (
     BRIDGE_EVENT_TOPIC_END,
     BRIDGE_STATE_TOPIC_END,
     STATE_TOPIC_ENDS,
+    choose_state_parser,
     is_availability_topic,
     read_announced_name,
     read_bridge_state,
@@ -105,6 +108,7 @@ class MappingMessageHandler:
         self._dead_letters = dead_letters
         self._on_devices_seen = on_devices_seen
 
+        self._parse_state = choose_state_parser(mapping.format)
         self._sent_readings = sent_readings or SentReadings(None, alarm)
         self._offline_values = OfflineValues(self.decoder, self._sent_readings) if mapping.ends_offline else None
         self._last_seen: LastSeenTimes | None = None
@@ -123,6 +127,22 @@ class MappingMessageHandler:
 
         for warning in mapping.warnings:
             alarm(f"mapping {mapping.name}: {warning}")
+
+    def list_decoder_inputs(self, messages: Iterable[tuple[str, bytes]]) -> list[DecoderInput]:
+        """Return what the user's decoder must have decoded before these topics and payloads are handled."""
+        if not is_decoder(self.mapping.format):
+            return []
+        return [
+            (self.mapping.format, payload)
+            for topic, payload in messages
+            if 0 < len(payload) <= self.decoder.payload_bytes_max and self._reads_payload(topic)
+        ]
+
+    def _reads_payload(self, topic: str) -> bool:
+        if self.decoder.routes.get(topic) or self.mapping.rule_for(topic):
+            return True
+        is_bridge_topic = topic.endswith((BRIDGE_EVENT_TOPIC_END, BRIDGE_STATE_TOPIC_END))
+        return is_bridge_topic and self.mapping.preset == "zigbee2mqtt"
 
     def handle(
         self,
@@ -373,7 +393,7 @@ class MappingMessageHandler:
 
     def _note_announcement(self, topic: str, payload: bytes, received_us: int, sender: Sender | None) -> None:
         """Zigbee2MQTT calls a plug offline only after ten minutes, so only this event shows a shorter power cut."""
-        name = read_announced_name(payload)
+        name = read_announced_name(payload, self._parse_state)
         if name is None:
             return
 
@@ -384,7 +404,7 @@ class MappingMessageHandler:
 
     def _note_bridge_state(self, topic: str, payload: bytes, received_us: int, *, retained: bool) -> None:
         """Zigbee2MQTT has one last will. The availability of its devices stays online when it dies."""
-        is_online = read_bridge_state(payload)
+        is_online = read_bridge_state(payload, self._parse_state)
         if is_online is not None or not payload:
             message = AvailabilityMessage(topic.removesuffix(BRIDGE_STATE_TOPIC_END), is_online, retained, False)
             self._activity.add_bridge_state(message, received_us)
@@ -392,7 +412,7 @@ class MappingMessageHandler:
     def _note_availability(
         self, topic: str, payload: bytes, devices: list[str], received_us: int, *, retained: bool
     ) -> None:
-        is_online = read_online_state(topic, payload)
+        is_online = read_online_state(topic, payload, self._parse_state)
         if is_online is None and payload:
             return
         for device in devices:

@@ -1,11 +1,24 @@
-"""Follow which mappings cannot hear their devices, so that alarms do not blame those devices for their silence. No I/O.
+"""Follow which mappings cannot hear their devices, so that alarms do not blame those devices for their silence.
 
 The mapping service keeps these times itself, because the alarm service may be stopped during an outage.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from edgewater.status.ingest import BRIEF_OUTAGE_S, MappingStatus
+
+from .decoders.batches import find_decoder_problem
+from .definition.rules import Mapping
+
+
+def add_decoder_outages(status: MappingStatus, mappings: Iterable[Mapping]) -> None:
+    """Mark the mappings whose decoders cannot be loaded. These regular checks also load a corrected file."""
+    decoders = {mapping.name: mapping.decoders for mapping in mappings}
+    for entry in status.mappings:
+        if problem := find_decoder_problem(decoders[entry["mapping"]]):
+            entry["outage"] = entry["outage"] or "its decoder cannot be loaded"
+            entry["problem"] = f"stores nothing, because its {problem}; its messages wait until you correct that"
 
 
 @dataclass(slots=True)

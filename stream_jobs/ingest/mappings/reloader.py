@@ -1,4 +1,4 @@
-"""Watch the settings file of the mapping process, and give its mappings to the running sources when it is saved.
+"""Watch the settings file and its schema files, and give the mappings to the running sources when one is saved.
 
 Under `edgewater up`, the last good copy of the file is read (see `edgewater/system/shared_files/last_good_files.py`).
 
@@ -10,7 +10,7 @@ Limits: a save is noticed within two polls. The sections in _RESTART_SECTIONS ar
 
 import logging
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,6 +24,7 @@ from edgewater.system.files.file_versions import FileVersion, file_version
 from edgewater.system.shared_files.last_good_files import locate, version_of
 from edgewater.text.plurals import count_of
 from stream_jobs.ingest.mappings.definition.config import parse_document
+from stream_jobs.ingest.mappings.definition.mapping_files import list_schema_files
 from stream_jobs.ingest.mappings.definition.rules import Mapping
 
 from .source import SourceThread
@@ -44,6 +45,10 @@ class _Version(NamedTuple):
     document: TomlFile
 
 
+def _read_versions(paths: Iterable[Path]) -> dict[Path, FileVersion]:
+    return {path: file_version(path, with_metadata=True) for path in paths}
+
+
 class MappingReloader:
     """The versions of one settings file."""
 
@@ -51,6 +56,7 @@ class MappingReloader:
         """Load the first version. Raise SettingsError if it is invalid."""
         self._path = path
         self._stamp = self._get_stamp()
+        self._schema_versions: dict[Path, FileVersion] = {}
         # `up` may restart this process after the last mapping was removed.
         self._first = self._good = self._load(self._read_digest(), allow_empty=self.is_under_up)
         self._trial: _Version | None = None
@@ -91,6 +97,9 @@ class MappingReloader:
         if (stamp := self._get_stamp()) != self._stamp:
             self._stamp = stamp
             self._load_at_s = now_s  # An editor may still be writing, so the next poll reads it.
+        elif (versions := _read_versions(self._schema_versions)) != self._schema_versions:
+            self._schema_versions = versions
+            self._load_at_s = now_s
         elif now_s >= self._load_at_s and not sources.is_draining:
             self._apply_saved_version(sources, now_s)
 
@@ -106,6 +115,7 @@ class MappingReloader:
 
     def _load(self, digest: str, *, allow_empty: bool) -> _Version:
         document = TomlFile.read(self._path)
+        self._schema_versions = _read_versions(list_schema_files(document.tables, self._path.parent))
         mappings = parse_document(document, allow_empty=allow_empty, project_zone=read_project_timezone(self._path))
         return _Version(digest, mappings, document)
 

@@ -49,7 +49,7 @@ from stream_jobs.shared_status.presence_files import PresenceFiles
 
 from .enrolled_devices import EnrollmentFile
 from .liveness.activity import DeviceActivity
-from .outages import MappingOutages
+from .outages import MappingOutages, add_decoder_outages
 from .outbox.erasure_wait import ErasureWait
 from .outbox.outbox import Outbox
 from .reloader import MappingReloader
@@ -61,6 +61,8 @@ _log = logging.getLogger(__name__)
 
 _GATHER_S = 0.004
 """The delay before each read in a flood. A wake-up costs this process and the broker more than a message does."""
+_DECODER_WAIT_S = 0.001
+"""At a shutdown, this keeps the loop from spinning while a decoder of the user's works."""
 _STATUS_INTERVAL_S = 0.5
 _DEVICES_INTERVAL_S = 2.0
 _TICK_INTERVAL_S = 0.1
@@ -342,6 +344,7 @@ class MappingService:
         for source in self._sources:
             while self._log_writer.ready and time.monotonic() < deadline_s and source.decode_accepted():
                 self._append_and_acknowledge()
+                time.sleep(_DECODER_WAIT_S)
 
         self._flush()
         self._drain(deadline_s)
@@ -372,6 +375,7 @@ class MappingService:
         status.state = state
         status.in_flight_bytes += self._collector.bytes
         status.devices = len(self._devices)
+        add_decoder_outages(status, self._sources.mappings)
         self._outages.add_to_status(status, self._clock.monotonic_s())
 
         dead_letters = {f"mapping {entry['mapping']}": entry["dead_letters"] for entry in status.mappings}

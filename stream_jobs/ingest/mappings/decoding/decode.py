@@ -211,7 +211,7 @@ class MessageDecoder:
 
     def _restore_spelling(self, rule: MappingRule, number: float, payload: bytes) -> float | str:
         """Return the text of a plain value if its spelling matters. JSON takes `1.10` and `12E4` for floats."""
-        if rule.columns or self.mapping.format in ("msgpack", "cbor", "avro", "protobuf"):
+        if rule.columns or self.mapping.format in ("msgpack", "cbor", "avro", "protobuf", *self.mapping.decoders):
             return number
         text = decode_text(payload)
         return text if rule.texts or looks_like_id(text) else number

@@ -27,6 +27,7 @@ from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
 from edgewater.system.time_zones import resolve_timezone
 from edgewater.text.suggestions import find_closest_name
+from stream_jobs.ingest.mappings.decoders.names import is_decoder, resolve_decoder
 from stream_jobs.ingest.mappings.decoding.line_decoder import adapt_to_line_protocol, adapt_to_telegraf
 from stream_jobs.ingest.mappings.decoding.payload_times import check_time_format
 from stream_jobs.ingest.mappings.decoding.scaling import ReadingScales
@@ -124,7 +125,7 @@ def _parse_mapping(table: TomlTable, folder: Path, project_zone: str) -> Mapping
     if _NAME.match(name) is None:
         table.fail(f"name is {quote_value(name)}; use 1 to 48 letters, digits, '_', '-'", "name")
 
-    payload_format = _parse_format(table)
+    payload_format = _parse_format(table, folder)
     preset_name = "sparkplug" if payload_format == "sparkplug" else table.text("preset")
     preset = PRESETS.get(preset_name)
     if "preset" in table and preset is None:
@@ -163,7 +164,7 @@ def _parse_mapping(table: TomlTable, folder: Path, project_zone: str) -> Mapping
         rules = (adapt_to_line_protocol(rules[0], _parse_series_naming(table), has_reading="reading" in table),)
 
     added_topics = _choose_added_topics(table, preset)
-    key_format = parse_key_format(table)
+    key_format = parse_key_format(table, folder)
     schemas = parse_schemas(table, folder)
     mapping = Mapping(
         name=name,
@@ -243,8 +244,12 @@ _FORMAT_PRESETS = {"influx": "telegraf", "sparkplug": "sparkplug"}
 """The formats that fix the layout of a message, each with the preset that has the same layout."""
 
 
-def _parse_format(table: TomlTable) -> str:
+def _parse_format(table: TomlTable, folder: Path) -> str:
     name: str = table.values.get("format", "json")
+    if is_decoder(name):
+        return resolve_decoder(name, folder)
+    if ".py" in name:
+        table.fail(f'format is {quote_value(name)}; name a file and its function, as in "decode.py:parse"', "format")
     if name not in FORMATS + SERIALIZER_FORMATS:
         table.fail(format_unknown("format", name, [*FORMATS, *SERIALIZER_FORMATS]), "format")
     if name in _FORMAT_PRESETS and table.values.get("preset", _FORMAT_PRESETS[name]) != _FORMAT_PRESETS[name]:

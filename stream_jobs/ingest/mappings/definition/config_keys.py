@@ -13,6 +13,7 @@ from .presets import PRESETS
 
 ENTRIES_MAX = 1000
 
+_FORMATS = (*FORMATS, *SERIALIZER_FORMATS, "FILE.py:FUNCTION")
 KEYS: Map[str, tuple[str, str]] = {
     "name": ("text", "name of the mapping; also names its MQTT session and the function of its rows"),
     "topic": ("text or list", "MQTT filter to subscribe to, such as plant/+/state, or several that do not overlap"),
@@ -29,7 +30,7 @@ KEYS: Map[str, tuple[str, str]] = {
     "preset": ("text", f"a built-in mapping: {', '.join(PRESETS)}"),
     "format": (
         "text",
-        f"encoding of the payloads: {', '.join(FORMATS + SERIALIZER_FORMATS)} (default: json, or a plain value)",
+        f"encoding of the payloads: {', '.join(_FORMATS)} (default: json, or a plain value)",
     ),
     "key_format": (
         "text",

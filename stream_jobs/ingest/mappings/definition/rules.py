@@ -12,6 +12,7 @@ from typing import Any
 
 from edgewater.errors import DecodeError
 from edgewater.protocol.streams import READINGS
+from stream_jobs.ingest.mappings.decoders.names import is_decoder
 from stream_jobs.ingest.mappings.decoding.scaling import ReadingScales
 from stream_jobs.ingest.mappings.decoding.series_names import SeriesNaming
 from stream_jobs.ingest.mappings.decoding.spellings import TextFields
@@ -178,6 +179,11 @@ class Mapping:
     def expects_times(self) -> bool:
         """Whether the user has named a time for all messages, so that a row with the time of receipt is a mistake."""
         return not self.preset and self.format != "influx" and all(rule.time for rule in self.rules)
+
+    @property
+    def decoders(self) -> tuple[str, ...]:
+        """The formats that name a function of the user's."""
+        return (*filter(is_decoder, (self.format, self.key_format)),)
 
     @property
     def has_owners(self) -> bool:

@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 
 from edgewater.settings.secret_references import SECRET_PREFIXES
 from edgewater.settings.toml_table import TomlTable
+from stream_jobs.ingest.mappings.decoders.names import is_decoder, resolve_decoder
 from stream_jobs.ingest.mappings.formats.encodings import SCHEMA_FORMATS, SERIALIZER_FORMATS, Encoding, SchemaSource
 from stream_jobs.ingest.mappings.formats.parsers import PARSERS
 from stream_jobs.ingest.mappings.formats.typed_values import InvalidSchemaError
@@ -28,10 +29,12 @@ class Schemas(NamedTuple):
         return "".join(hashlib.sha256(source.content).hexdigest() for source in self if source and source.path)
 
 
-def parse_key_format(table: TomlTable) -> str:
+def parse_key_format(table: TomlTable, folder: Path) -> str:
     name = table.text("key_format")
     if "key_format" in table and "kafka" not in table:
         table.fail('key_format is for a mapping of a Kafka topic; write kafka = "..." too', "key_format")
+    if is_decoder(name):
+        return resolve_decoder(name, folder)
     if "key_format" in table and name not in _KEY_FORMATS:
         table.fail(format_unknown("key_format", name, list(_KEY_FORMATS)), "key_format")
     return name

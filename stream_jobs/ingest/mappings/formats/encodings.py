@@ -9,7 +9,7 @@ from edgewater.errors import DecodeError
 from stream_jobs.ingest.mappings.decoding.payloads import parse_payload
 from stream_jobs.kafka.schema_registry import HEADER_BYTES, RegistrySettings, SchemaRegistry, read_schema_id
 
-from .parsers import PARSERS
+from .parsers import get_parser
 from .registry_parser import RegistryParser
 
 SCHEMA_FORMATS = ("avro", "protobuf")
@@ -45,7 +45,7 @@ class Encoding:
         elif name in _INTEGER_BYTES:
             self.parse = functools.partial(_parse_integer, name)
         else:
-            self.parse = lambda payload: PARSERS[name](payload)  # noqa: PLW0108 - formats without a parser never call it
+            self.parse = lambda payload: get_parser(name)(payload)  # noqa: PLW0108 - formats without a parser never call it
 
     def fetch_schemas(self, payloads: Iterable[bytes | None]) -> None:
         """Prepare for parsing these payloads without I/O. Raise RegistryError if that must be tried again."""

@@ -246,7 +246,7 @@ class MappedFile:
             return read_line_protocol(lines)
         if table.format == _ANNOTATED_CSV:
             return read_annotated_csv(lines)
-        return read_recording(lines, is_hex=self._mapping.format in _BINARY_FORMATS)
+        return read_recording(lines, is_hex=self._mapping.format in (*_BINARY_FORMATS, *self._mapping.decoders))
 
     def _build_batches(self, plan: Plan, after_line: int) -> Iterator[FileBatch]:
         self._start_reading(plan.time)

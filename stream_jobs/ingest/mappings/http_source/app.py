@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qsl
 
 from edgewater.errors import quote_value
+from stream_jobs.ingest.mappings.decoders.batches import find_decoder_problem
 from stream_jobs.ingest.mappings.definition.rules import Mapping
 from stream_jobs.ingest.mappings.formats.line_protocol import PRECISIONS_NS
 from stream_jobs.ingest.mappings.settings import MappingSettings
@@ -127,6 +128,7 @@ class HttpApp:
             body = await self._read_body(mapping, headers, receive, self._settings.http_body_bytes_max)
             if mapping.preset not in _PRESETS_WITHOUT_RETRIES:
                 self._writes.check_log()
+                _check_decoder(mapping)
             if not self._may_write(mapping):
                 return _refer_to_owner()
             is_telegraf = headers.get(b"user-agent", "").startswith("Telegraf")
@@ -201,8 +203,15 @@ class HttpApp:
             if write.durable.done():
                 return
             self._writes.check_log()
+            if write.version is not None:
+                _check_decoder(write.version)
             if loop.time() > deadline_s:
                 raise RefusedRequestError(503, "the rows are not durable yet; send the request again")
+
+
+def _check_decoder(mapping: Mapping) -> None:
+    if find_decoder_problem(mapping.decoders):  # The status has the reason, which may quote the user's code.
+        raise RefusedRequestError(503, "the mapping's decoder cannot be loaded; send the request again")
 
 
 def _refer_to_owner() -> Response:

@@ -19,6 +19,7 @@ from edgewater.errors import DecodeError, SettingsError
 from edgewater.install_advice import advise_install
 from edgewater.limits import KIB
 from edgewater.status.ingest import MappingEntry, MappingStatus
+from stream_jobs.ingest.mappings.decoders.batches import find_decoder_problem
 from stream_jobs.ingest.mappings.decoding.decode import DecodedItem
 from stream_jobs.ingest.mappings.definition.rules import Mapping
 from stream_jobs.ingest.mappings.formats.line_protocol import split_lines
@@ -29,6 +30,7 @@ from stream_jobs.ingest.mappings.writing.append_queue import EncodedRecord
 from .access import HttpAccess
 from .app import BODY_TIMEOUT_S, HttpApp
 from .counters import RequestCounters
+from .decoded_writes import DecodedWrites
 from .last_writes import NumberedLine
 from .listen_host import choose_listen_host
 from .query_values import is_query_ignored, merge_query_values, reads_query_values
@@ -83,6 +85,7 @@ class HttpSource(MappingSource):
         self.relay_address = self.server.relay_address
 
         self._retries = defaultdict[str, RetryMemory](lambda: RetryMemory(clock))
+        self._decoded = defaultdict[str, DecodedWrites](lambda: DecodedWrites(log_writer.wake))
         self._remaining_lines: dict[Write, Iterator[NumberedLine]] = {}
         self._reload_at_s = 0.0
         self._unflushed: list[Write] = []
@@ -131,6 +134,15 @@ class HttpSource(MappingSource):
             return handler
         return next(handler for handler in self._replaced if handler.mapping is write.version)
 
+    def _choose_handler(self, write: Write) -> MappingMessageHandler:
+        """Return the write's own version, unless its decoder cannot be loaded. The edit may be the correction."""
+        handler = self._get_handler(write)
+        current = self.handlers.get(write.mapping)
+        if current is None or current is handler or not find_decoder_problem(handler.mapping.decoders):
+            return handler
+        write.version = current.mapping
+        return current
+
     def tick(self, now_s: float, drain_deadline_s: float) -> None:
         self.server.start()
         self._reload_tokens(now_s)
@@ -168,7 +180,11 @@ class HttpSource(MappingSource):
         return False
 
     def register(self, poll: select.poll, now_s: float) -> bool:  # noqa: ARG002 - its own thread has the sockets
-        return (self.queue.has_admitted and self._context.has_capacity()) or now_s >= self.get_flush_due_s()
+        has_work = any(
+            admitted and not self._decoded[name].is_waiting(admitted[0])
+            for name, admitted in self.queue.admitted.items()
+        )
+        return (has_work and self._context.has_capacity()) or now_s >= self.get_flush_due_s()
 
     def list_turns(self) -> list[Turn]:
         return [functools.partial(self._serve_turn, name) for name in self.queue.admitted]
@@ -188,8 +204,16 @@ class HttpSource(MappingSource):
         deadline_s = self._context.clock.monotonic_s() + TURN_S
         while admitted and budget > 0:
             write = admitted[0]
-            handler = self._get_handler(write)
-            if write not in self._remaining_lines:
+            handler = self._choose_handler(write)
+            if handler.mapping.decoders:
+                batch = self._decoded[name].find_batch(admitted, handler, may_wait=name in self.handlers)
+                if batch is None:
+                    if not self._flushed:  # Otherwise the other mappings would answer that the log has stalled.
+                        self.queue.note_progress()
+                    return
+                with batch.apply():
+                    budget -= self._start_write(handler, write)
+            elif write not in self._remaining_lines:
                 budget -= self._start_write(handler, write)
             if write in self._remaining_lines:
                 budget -= self._decode_next_lines(handler, write)
@@ -362,11 +386,12 @@ class HttpSource(MappingSource):
         self.queue.is_closed = True
 
     def decode_accepted(self) -> bool:
-        if not self.queue.has_admitted:
-            return False
-        for name in self.queue.admitted:
-            self._decode_admitted(name)
-        return True
+        has_work = False
+        for name, admitted in self.queue.admitted.items():
+            if admitted and not find_decoder_problem(self._choose_handler(admitted[0]).mapping.decoders):
+                self._decode_admitted(name)
+                has_work = True
+        return has_work
 
     def close(self) -> None:
         self.server.stop()

@@ -17,6 +17,7 @@ thread exits within `stop_timeout_s` plus the timeouts of one call to the source
 """
 
 import contextlib
+import dataclasses
 import functools
 import logging
 import operator
@@ -33,6 +34,7 @@ from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 from stream_jobs.cluster.hosts import qualify_name
+from stream_jobs.ingest.mappings.decoders.batches import DecoderBatch
 from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
 from stream_jobs.ingest.mappings.decoding.record_keys import CONTROL_BYTES, KEY_FORMAT_ADVICE
 from stream_jobs.ingest.mappings.definition.rules import Mapping
@@ -48,6 +50,7 @@ from stream_jobs.kafka.schema_registry import RegistryError
 from stream_jobs.service_alerts import DataLoss
 
 from .checkpoints import VERSION_BATCH_PER_DEVICE, ChunkPlan, SingleSessionNumbering, compute_chunk_digest
+from .decoder_inputs import list_decoder_inputs
 from .earlier_spellings import EarlierTopicRoute
 from .tied_times import TiedTimes, find_lookback_start
 
@@ -212,7 +215,7 @@ class KafkaMapping:
                         discover_at_s = started_s + _MISSING_TOPIC_INTERVAL_S
                     backoff.reset()
 
-                if self._latest_handler is not self._handler:
+                if self._latest_handler.mapping is not self.mapping:
                     reader = self._switch_handler(reader, self._latest_handler)
                 if not self._positions:
                     self._stopping.wait(_READ_TIMEOUT_S)
@@ -371,8 +374,36 @@ class KafkaMapping:
         self, reader: TopicReader, partition: int, records: Sequence[TopicRecord], plan: ChunkPlan | None = None
     ) -> None:
         """Append the rows of these records, chunk by chunk. `plan` is an earlier process's plan for them."""
-        self._wait_for_schemas(reader, records)
+        handler = None
+        while handler is not self._handler:  # An edit during either wait may change what the other needs.
+            handler = self._handler
+            self._wait_for_schemas(reader, records)
+            batch = self._await_decoders(records)
+
         self._report_binary_keys(records)
+        with batch.apply():
+            self._process_chunks(reader, partition, records, plan)
+
+    def _await_decoders(self, records: Sequence[TopicRecord]) -> DecoderBatch:
+        """Return the results of the user's decoders for these records. Wait while one of them cannot be loaded."""
+        while True:
+            batch = DecoderBatch(list_decoder_inputs(self._handler, records))
+            while not batch.wait(_READ_TIMEOUT_S):
+                if self._stopping.is_set() and time.monotonic() >= self._stop_at_s:
+                    raise _UnfinishedError
+            if not batch.lacks_any(self.mapping.decoders):
+                return batch
+
+            self.state = "connected"  # The outage must not hold up the start or a reload.
+            if self._stopping.wait(_RETRY_S[0]):
+                raise _UnfinishedError
+            # An edit may be the correction. A new name must wait for `_switch_handler()`, which moves the offsets.
+            self._handler = self._latest_handler
+            self.mapping = dataclasses.replace(self._handler.mapping, name=self.mapping.name)
+
+    def _process_chunks(
+        self, reader: TopicReader, partition: int, records: Sequence[TopicRecord], plan: ChunkPlan | None
+    ) -> None:
         delays_us = self._ties[partition].compute_delays_us(records) if self.mapping.stores_tombstones else []
         while records:
             time_us = self._clock.time_us() if plan is None else plan.time_us

@@ -30,7 +30,8 @@ def _list_lost_spellings(mapping: Mapping, trace: Trace) -> Iterator[tuple[str, 
     text_names = {row.name for row in trace.rows if isinstance(row.value, str)}
 
     for path, value, use in trace.leaves:
-        is_plain_number = not path and type(value) is float and mapping.format not in ("msgpack", "cbor")
+        is_text = mapping.format not in ("msgpack", "cbor", *mapping.decoders)
+        is_plain_number = not path and type(value) is float and is_text
         text = trace.sample.payload.decode(errors="replace").strip() if is_plain_number else value
         if not isinstance(text, str) or not is_decimal(text) or text in rule.values:
             continue

@@ -5,7 +5,7 @@ from typing import Any, Literal, NamedTuple
 
 from edgewater.errors import DecodeError
 from stream_jobs.ingest.mappings.decoding.payloads import DEPTH_MAX
-from stream_jobs.ingest.mappings.formats.parsers import PARSERS
+from stream_jobs.ingest.mappings.formats.parsers import get_parser
 
 Keys = dict[str, Any]
 """The keys of a [[mappings]] table."""
@@ -43,7 +43,7 @@ def parse_sample(message: SampledMessage, payload_format: str) -> Sample:
     """Return the message with its value. An unreadable one has none, and the checks report it as a dead letter."""
     try:
         # A Sparkplug message depends on earlier ones, and its format leaves nothing to guess.
-        value = None if payload_format == "sparkplug" else PARSERS[payload_format](message.payload)
+        value = None if payload_format == "sparkplug" else get_parser(payload_format)(message.payload)
     except DecodeError:
         value = None
     return Sample(*message, value)

@@ -1,7 +1,15 @@
 """Recognize the messages in which a broker or a gateway says whether a device is online. No I/O."""
 
+import functools
+from collections.abc import Callable
+from typing import Any
+
 from edgewater.errors import DecodeError
+from stream_jobs.ingest.mappings.decoders.batches import read_decoded
+from stream_jobs.ingest.mappings.decoders.names import is_decoder
 from stream_jobs.ingest.mappings.decoding.payloads import parse_payload
+
+type Parser = Callable[[bytes], Any]
 
 AVAILABILITY_PAYLOADS = frozenset((b"online", b"offline", b"Online", b"Offline", b"ONLINE", b"OFFLINE"))
 _TOPIC_ENDS = ("/availability", "/LWT", "/lwt", "/will", "/online")
@@ -15,16 +23,23 @@ _WORDS = {"online": True, "offline": False}
 _WORDS_AND_FLAGS = {**_WORDS, "true": True, "false": False, "1": True, "0": False, "1.0": True, "0.0": False}
 
 
+def choose_state_parser(payload_format: str) -> Parser:
+    """Return what reads the state in a mapping's payload: the result that its decoder has given, or else JSON."""
+    if is_decoder(payload_format):
+        return functools.partial(read_decoded, payload_format)
+    return parse_payload
+
+
 def is_availability_topic(topic: str) -> bool:
     return topic.endswith(_TOPIC_ENDS) or "DEATH/" in topic  # Sparkplug has NDEATH and DDEATH.
 
 
-def read_announced_name(payload: bytes) -> str | None:
+def read_announced_name(payload: bytes, parse: Parser = parse_payload) -> str | None:
     """Return the name of the device that has booted, if this event of Zigbee2MQTT announces one."""
     if len(payload) > _PAYLOAD_BYTES_MAX:
         return None
     try:
-        event = parse_payload(payload)
+        event = parse(payload)
     except DecodeError:
         return None
 
@@ -34,12 +49,12 @@ def read_announced_name(payload: bytes) -> str | None:
     return None
 
 
-def read_bridge_state(payload: bytes) -> bool | None:
+def read_bridge_state(payload: bytes, parse: Parser = parse_payload) -> bool | None:
     """Return whether Zigbee2MQTT reports itself as online. Its payloads are those of a device's availability."""
-    return read_online_state("/availability", payload)
+    return read_online_state("/availability", payload, parse)
 
 
-def read_online_state(topic: str, payload: bytes) -> bool | None:
+def read_online_state(topic: str, payload: bytes, parse: Parser = parse_payload) -> bool | None:
     """Return whether the message reports its device as online, or None if it is no such report."""
     if "DEATH/" in topic and ("/NDEATH/" in topic or "/DDEATH/" in topic):
         return False
@@ -48,7 +63,7 @@ def read_online_state(topic: str, payload: bytes) -> bool | None:
 
     states = _WORDS if topic.endswith("/status") else _WORDS_AND_FLAGS  # A status of 0 often means that all is well.
     try:
-        value = parse_payload(payload)
+        value = parse(payload)
     except DecodeError:
         return None  # The mapping has a binary format.
     if isinstance(value, dict):

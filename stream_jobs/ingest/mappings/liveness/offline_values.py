@@ -12,9 +12,8 @@ from edgewater.errors import DecodeError
 from edgewater.text.name_patterns import make_matcher
 from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
 from stream_jobs.ingest.mappings.decoding.decoded_items import READING_BYTES, DecodedItem, UniformItems
-from stream_jobs.ingest.mappings.decoding.payloads import parse_payload
 
-from .availability import read_online_state
+from .availability import choose_state_parser, read_online_state
 from .sent_readings import SentReading, SentReadings
 
 _UNAVAILABLE = "unavailable"
@@ -28,6 +27,7 @@ class OfflineValues:
 
     def __init__(self, decoder: MessageDecoder, sent: SentReadings) -> None:
         self._decoder = decoder
+        self._parse = choose_state_parser(decoder.mapping.format)
         self._sent = sent
         self._offline_devices: set[str] = set()
 
@@ -44,7 +44,7 @@ class OfflineValues:
         self, topic: str, payload: bytes, items: Collection[DecodedItem], received_us: int, *, retained: bool
     ) -> list[DecodedItem]:
         """Note the items of a valid message, and return an item for each value that the message ends."""
-        is_online = read_online_state(topic, payload)
+        is_online = read_online_state(topic, payload, self._parse)
         if is_online is not None:
             readings = self._follow_availability(topic, items, is_online=is_online)
             if is_online:
@@ -117,7 +117,7 @@ class OfflineValues:
     def _find_withdrawn(self, topic: str, payload: bytes, received_us: int) -> list[SentReading]:
         """Return the reading that Venus OS withdraws with a null, or with an empty payload when a device is gone."""
         try:
-            value = parse_payload(payload)
+            value = self._parse(payload)
             if value is not None and not (isinstance(value, dict) and value.get("value", 0) is None):
                 return []
             # The mapping's keys decide under which name a number on this topic is stored.

@@ -184,6 +184,12 @@ class BrokerSession:
             routes.get(topic) or self.mapping.matches(topic) for topic in topics
         )
 
+    @property
+    def uses_decoder(self) -> bool:
+        """Whether a message may be for a version of the mapping that has a decoder of the user's."""
+        earlier = self._earlier_handler
+        return bool(self.mapping.decoders or (earlier is not None and earlier.mapping.decoders))
+
     def report_activity(self) -> None:
         self.handler.report_activity()
         if self._earlier_handler is not None:

@@ -7,9 +7,9 @@ Guarantees: however messages are divided into runs, they give the same rows in e
 letters and the same acknowledgements. Different devices' messages may swap places.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from enum import Enum, auto
-from typing import Any
+from typing import Any, NamedTuple
 
 from stream_jobs.ingest.mappings.decoding.decoded_items import UniformItems, make_picker
 from stream_jobs.ingest.mappings.decoding.uniform_decoder import RUN_MESSAGES_MIN
@@ -36,6 +36,15 @@ class Route(Enum):
     """Each is decoded alone, after a check of whether the journal replays it, and which devices were erased since."""
 
 
+class ReceivedRun(NamedTuple):
+    """A run that is registered for its acknowledgements, and has its times."""
+
+    run: PublishRun
+    pending: PendingMessage
+    arrivals_us: Sequence[int | None]
+    received_us: Sequence[int]
+
+
 class RunCollector:
     """Collects the runs of all sessions of one service."""
 
@@ -46,10 +55,15 @@ class RunCollector:
 
     def collect(self, session: BrokerSession, run: PublishRun) -> None:
         """Queue the rows and dead letters of the run, and register it for its acknowledgements."""
+        for received in self.receive(session, run):
+            self.collect_received(session, received)
+
+    def receive(self, session: BrokerSession, run: PublishRun) -> Iterator[ReceivedRun]:
+        """Register the run, and yield its new messages. They stay unacknowledged until `collect_received()`."""
         count = len(run.topics)
         if run.duplicate and count > 1:  # Some may have been processed before, and others not.
             for index in range(count):
-                self.collect(session, PublishRun.of(run.get(index)))
+                yield from self.receive(session, PublishRun.of(run.get(index)))
             return
 
         arrivals_us = run.read_arrivals_us() if session.journal else ()
@@ -61,7 +75,10 @@ class RunCollector:
         received_us: Any = arrivals_us
         if not arrivals_us or not all(arrivals_us):
             received_us = self._assign_receipts_us(arrivals_us, count)
+        yield ReceivedRun(run, pending, arrivals_us, received_us)
 
+    def collect_received(self, session: BrokerSession, received: ReceivedRun) -> None:
+        run, pending, arrivals_us, received_us = received
         if session.journal:
             self._context.rhythm.start_run(run.payloads)
 
@@ -85,7 +102,7 @@ class RunCollector:
         session.flush_schedule.on_message(
             self._context.clock.monotonic_s(),
             len(session.acknowledgements),
-            qos=count - run.packet_ids.count(0),
+            qos=len(run.topics) - run.packet_ids.count(0),
             has_rows=has_rows,
         )
 

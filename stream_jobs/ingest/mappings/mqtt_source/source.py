@@ -1,7 +1,8 @@
 """Run the MQTT mappings, with one session for each mapping and broker.
 
 Limits: a session's turn ends after MESSAGES_PER_TURN messages, or with the run that reaches TURN_BYTES. After
-PAUSE_AFTER_S without capacity, the sessions disconnect until there is capacity again.
+PAUSE_AFTER_S without capacity, the sessions disconnect until there is capacity again. So does a session whose
+`HeldRuns` stay full.
 """
 
 import functools
@@ -25,6 +26,7 @@ from stream_jobs.ingest.mqtt_client.packets import PublishRun
 
 from .access_checks import AccessChecks
 from .broker_session import BrokerSession
+from .held_runs import HeldRuns
 from .link_checks import LinkChecks, name_broker_link
 from .run_collector import RunCollector
 from .skipped_messages import SkippedMessages
@@ -45,6 +47,8 @@ class MqttSource(MappingSource):
         self._by_mapping: dict[str, list[BrokerSession]] = {}
         self._leaving: dict[BrokerSession, float] = {}
         """The sessions that are being closed, each with the last time at which it had work to do."""
+        self._held: dict[BrokerSession, HeldRuns] = {}
+        """The sessions whose mappings have had a decoder of the user's."""
         self._skipped = SkippedMessages(context.alert)
         self._collector = RunCollector(context, self._skipped)
         self._links = LinkChecks(context.settings)
@@ -111,6 +115,8 @@ class MqttSource(MappingSource):
     def set_roles(self, roles: dict[str, Role]) -> None:
         for name, sessions in self._by_mapping.items():
             for session in sessions:
+                if roles[name] is Role.STANDBY and session.role is not Role.STANDBY and session in self._held:
+                    self._held[session].drop_unacknowledged()
                 session.set_role(roles[name])
 
     def is_draining(self) -> bool:
@@ -120,12 +126,13 @@ class MqttSource(MappingSource):
 
     def tick(self, now_s: float, drain_deadline_s: float) -> None:
         for session in [*self._leaving]:
-            if not session.is_drained:
+            if not session.is_drained or self._held.get(session):
                 self._leaving[session] = now_s
             if now_s >= min(self._leaving[session] + _QUIET_S, drain_deadline_s):
                 session.connection.close()
                 self._context.closed_totals.mqtt_connects += session.connection.connects
                 del self._leaving[session]
+                self._held.pop(session, None)
                 self.sessions.remove(session)
 
     def keep_connected(self, now_s: float, *, is_cut_off: bool) -> None:
@@ -139,7 +146,7 @@ class MqttSource(MappingSource):
                 continue
             is_shared = session.mapping.name in self._elected or session in self._leaving
             may_use = connection.connected if is_cut_off and is_shared else not self._is_waiting(session)
-            if now_s - self._had_capacity_at_s > PAUSE_AFTER_S:
+            if now_s - self._had_capacity_at_s > PAUSE_AFTER_S or self._is_held_up(session, now_s):
                 connection.pause()
             elif may_use:
                 connection.tick(now_s)
@@ -159,6 +166,17 @@ class MqttSource(MappingSource):
         if context.outbox is not None:
             context.outbox.tick(sum(session.journal is not None for session in self.sessions))
 
+    def _is_held_up(self, session: BrokerSession, now_s: float) -> bool:
+        held = self._held.get(session)
+        if held is None:
+            return False
+        if not held.is_full:
+            held.had_room_at_s = now_s
+        return now_s - held.had_room_at_s > PAUSE_AFTER_S
+
+    def _is_full(self, session: BrokerSession) -> bool:
+        return session in self._held and self._held[session].is_full
+
     def _is_waiting(self, session: BrokerSession) -> bool:
         """Return True if a new session must not connect yet. Its client id may be in use at the same broker."""
         if session in self._leaving or session.connection.connects:
@@ -175,14 +193,15 @@ class MqttSource(MappingSource):
     def register(self, poll: select.poll, now_s: float) -> bool:  # noqa: ARG002 - given by MappingSource
         has_capacity = self._context.has_capacity()
         for session in self.sessions:
-            session.connection.register(poll, reading=has_capacity)
-        return has_capacity and self.has_backlog()
+            session.connection.register(poll, reading=has_capacity and not self._is_full(session))
+        return has_capacity and (self.has_backlog() or any(held.is_ready for held in self._held.values()))
 
     def is_flooded(self) -> bool:
-        return any(len(session.acknowledgements) >= _FLOOD_MESSAGES for session in self.sessions)
+        sessions = (session for session in self.sessions if not self._held.get(session))
+        return any(len(session.acknowledgements) >= _FLOOD_MESSAGES for session in sessions)
 
     def has_backlog(self) -> bool:
-        return any(session.connection.unread for session in self.sessions)
+        return any(session.connection.unread and not self._is_full(session) for session in self.sessions)
 
     def send_acknowledgements(self) -> None:
         for session in self.sessions:
@@ -201,13 +220,37 @@ class MqttSource(MappingSource):
 
     def _serve_turn(self, session: BrokerSession, events: dict[int, int]) -> None:
         self._turn_bytes = 0
-        session.connection.exchange(events, MESSAGES_PER_TURN, self._context.has_capacity)
+        has_capacity = self._context.has_capacity
+        if session not in self._held and session.uses_decoder:
+            self._held[session] = HeldRuns(session, self._collector, self._context.log_writer.wake)
+            self._held[session].had_room_at_s = self._context.clock.monotonic_s()
+
+        held = self._held.get(session)
+        if held is None:
+            session.connection.exchange(events, MESSAGES_PER_TURN, has_capacity)
+            return
+
+        if has_capacity():
+            held.collect_decoded()
+        session.connection.exchange(events, MESSAGES_PER_TURN, lambda: has_capacity() and not held.is_full)
+        held.start_batch()
 
     def _on_run(self, session: BrokerSession, run: PublishRun) -> bool:
         """Queue the rows of the messages, and return True if the session's turn goes on."""
         self._turn_bytes += sum(map(len, run.payloads))
-        self._collector.collect(session, run)
-        return self._context.has_capacity() and self._turn_bytes < TURN_BYTES
+        held = self._held.get(session)
+        if held is not None and (held or session.uses_decoder):
+            for received in self._collector.receive(session, run):
+                held.add(received)
+        else:
+            self._collector.collect(session, run)
+        return self._context.has_capacity() and self._turn_bytes < TURN_BYTES and not self._is_full(session)
+
+    def decode_accepted(self) -> bool:
+        for held in self._held.values():
+            held.collect_decoded()
+            held.start_batch()
+        return any(held.is_decoding for held in self._held.values())
 
     def get_flush_due_s(self) -> float:
         first_due_s = math.inf
