@@ -10,7 +10,9 @@ from stream_jobs.ingest.mappings.settings import MappingSettings
 def test_saved_schema_file_replaces_the_mapping_unless_it_is_invalid(tmp_path):
     schema = tmp_path / "level.avsc"
     schema.write_text('"long"')
-    (tmp_path / "m.toml").write_text('[[mappings]]\nname = "m"\npreset = "number"\nformat = "avro"\nschema = "level.avsc"')
+    (tmp_path / "m.toml").write_text(
+        '[[mappings]]\nname = "m"\npreset = "number"\nformat = "avro"\nschema = "level.avsc"'
+    )
     reloader = MappingReloader(tmp_path / "m.toml")
     service = MappingService(MappingSettings(), reloader.mappings)
 
