@@ -65,7 +65,8 @@ else:
     from google.protobuf import descriptor_pb2, message_factory
     from quixstreams.models.serializers.protobuf import ProtobufDeserializer
     files = descriptor_pb2.FileDescriptorSet.FromString(Path(descriptors).read_bytes()).file
-    deserializer = ProtobufDeserializer(message_factory.GetMessages(files)["shop.Sale"], schema_registry_client_config=config)
+    message_class = message_factory.GetMessages(files)["shop.Sale"]
+    deserializer = ProtobufDeserializer(message_class, schema_registry_client_config=config)
 
 app = Application(servers, consumer_group="quix", auto_offset_reset="earliest", loglevel="ERROR")
 topic = app.topic("orders", value_deserializer=deserializer)

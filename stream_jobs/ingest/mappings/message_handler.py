@@ -40,7 +40,6 @@ from stream_jobs.ingest.mappings.definition.rules import Mapping
 from .counters import MappingCounters
 from .dead_letter_encoder import DeadLetterEncoder
 from .decoders.batches import DecoderInput
-from .decoders.names import is_decoder
 from .decoding.line_decoder import DecodedLines
 from .enrolled_devices import Sender
 from .formats.sparkplug_protobuf import encode_rebirth_request
@@ -130,10 +129,11 @@ class MappingMessageHandler:
 
     def list_decoder_inputs(self, messages: Iterable[tuple[str, bytes]]) -> list[DecoderInput]:
         """Return what the user's decoder must have decoded before these topics and payloads are handled."""
-        if not is_decoder(self.mapping.format):
+        decoder = self.mapping.payload_decoder
+        if decoder is None:
             return []
         return [
-            (self.mapping.format, payload)
+            (decoder, payload)
             for topic, payload in messages
             if 0 < len(payload) <= self.decoder.payload_bytes_max and self._reads_payload(topic)
         ]

@@ -17,7 +17,7 @@ def add_decoder_outages(status: MappingStatus, mappings: Iterable[Mapping]) -> N
     decoders = {mapping.name: mapping.decoders for mapping in mappings}
     for entry in status.mappings:
         if problem := find_decoder_problem(decoders[entry["mapping"]]):
-            entry["outage"] = entry["outage"] or "its decoder cannot be loaded"
+            entry["outage"] = entry["outage"] or "its decoder or schema cannot be loaded"
             entry["problem"] = f"stores nothing, because its {problem}; its messages wait until you correct that"
 
 

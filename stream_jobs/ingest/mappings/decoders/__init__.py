@@ -4,4 +4,6 @@ names.py     what such a format means
 batches.py   the interface for sources and commands
 process.py   starts, watches and restarts a file's process
 child.py     is that process
+
+`registries.py` gives a schema registry the same interface.
 """

@@ -17,8 +17,9 @@ from edgewater.errors import DecodeError
 from stream_jobs.ingest.mappings.formats.documents import parse_msgpack
 
 from .child import Result
-from .names import split_decoder
+from .names import is_registry_decoder, split_decoder
 from .process import DecoderLoadError, get_process
+from .registries import get_registry_decoder
 
 type DecoderInput = tuple[str, bytes]
 """A decoder's format, and a payload or a key."""
@@ -27,6 +28,8 @@ _results: ContextVar[dict[DecoderInput, Result] | None] = ContextVar("decoder_re
 
 
 def _submit(decoder: str, payloads: list[bytes]) -> futures.Future[list[Result]]:
+    if is_registry_decoder(decoder):
+        return get_registry_decoder(decoder).submit(payloads)
     name = split_decoder(decoder)
     return get_process(name.path).submit(name.function, payloads)
 
@@ -92,7 +95,7 @@ def parse_with_decoder(decoder: str, payload: bytes) -> Any:
     if result is None:
         (result,) = _submit(decoder, [payload]).result()
     if isinstance(result, str):
-        raise DecodeError(f"decoder {split_decoder(decoder)} {result}")
+        raise DecodeError(result if is_registry_decoder(decoder) else f"decoder {split_decoder(decoder)} {result}")
     return parse_msgpack(result)
 
 
@@ -105,9 +108,15 @@ def read_decoded(decoder: str, payload: bytes) -> Any:
 
 def find_decoder_problem(decoders: Iterable[str]) -> str | None:
     """Return why one of the decoders cannot be loaded, without waiting. Regular calls keep them loaded and current."""
-    names = map(split_decoder, decoders)
-    problems = [get_process(name.path).check(name.function) for name in names]
+    problems = [*map(_check, decoders)]
     return next(filter(None, problems), None)
+
+
+def _check(decoder: str) -> str | None:
+    if is_registry_decoder(decoder):
+        return get_registry_decoder(decoder).check()
+    name = split_decoder(decoder)
+    return get_process(name.path).check(name.function)
 
 
 def load_decoders(decoders: Iterable[str]) -> None:

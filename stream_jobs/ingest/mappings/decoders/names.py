@@ -7,6 +7,12 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
+
+from stream_jobs.kafka.schema_registry import RegistrySettings
+
+_REGISTRY_PREFIX = "registry:"
+
 
 class DecoderName(NamedTuple):
     path: Path
@@ -29,3 +35,16 @@ def resolve_decoder(payload_format: str, folder: Path) -> str:
 def split_decoder(payload_format: str) -> DecoderName:
     file, _, function = payload_format.rpartition(":")
     return DecoderName(Path(file), function)
+
+
+def name_registry_decoder(payload_format: str, settings: RegistrySettings) -> str:
+    """Return the text that stands for a schema registry among a mapping's decoders."""
+    return _REGISTRY_PREFIX + msgspec.json.encode((payload_format, settings)).decode()
+
+
+def is_registry_decoder(decoder: str) -> bool:
+    return decoder.startswith(_REGISTRY_PREFIX)
+
+
+def split_registry_decoder(decoder: str) -> tuple[str, RegistrySettings]:
+    return msgspec.json.decode(decoder.removeprefix(_REGISTRY_PREFIX), type=tuple[str, RegistrySettings])

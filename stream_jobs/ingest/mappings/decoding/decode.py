@@ -131,7 +131,7 @@ class MessageDecoder:
         self._only_paths = only_paths
         self._route_type = route_type
         self._has_key_column = mapping.has_key_column
-        self.encoding = Encoding(mapping.format, mapping.schema)
+        self.encoding = Encoding(mapping.format, mapping.schema, mapping.payload_decoder)
         self.record_keys = RecordKeys(mapping)
         self.skips_json_header = bool(mapping.kafka) and mapping.format in JSON_FORMATS
         self._keys = {id(rule): FieldKeys.create(rule) for rule in mapping.rules}

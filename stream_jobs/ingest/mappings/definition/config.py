@@ -50,7 +50,15 @@ from .schema_config import parse_key_format, parse_schemas
 from .source_config import check_broker_urls, parse_http_token, parse_kafka_topic, parse_source, parse_topic_filters
 from .topic_patterns import NameTemplate, compile_pattern
 
-__all__ = ["COLUMN_TYPES", "ENTRIES_MAX", "KEYS", "load_mappings", "parse_document", "parse_mappings"]
+__all__ = [
+    "COLUMN_TYPES",
+    "ENTRIES_MAX",
+    "KEYS",
+    "SERIALIZER_FORMATS",
+    "load_mappings",
+    "parse_document",
+    "parse_mappings",
+]
 
 MAPPINGS_MAX = 64
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,48}\Z")

@@ -12,7 +12,7 @@ from typing import Any
 
 from edgewater.errors import DecodeError
 from edgewater.protocol.streams import READINGS
-from stream_jobs.ingest.mappings.decoders.names import is_decoder
+from stream_jobs.ingest.mappings.decoders.names import is_decoder, name_registry_decoder
 from stream_jobs.ingest.mappings.decoding.scaling import ReadingScales
 from stream_jobs.ingest.mappings.decoding.series_names import SeriesNaming
 from stream_jobs.ingest.mappings.decoding.spellings import TextFields
@@ -181,9 +181,17 @@ class Mapping:
         return not self.preset and self.format != "influx" and all(rule.time for rule in self.rules)
 
     @property
+    def payload_decoder(self) -> str | None:
+        """The user's function, or a registry if the main loop would wait for it. Kafka has a thread of its own."""
+        if self.schema is not None and self.schema.registry is not None and not self.kafka:
+            return name_registry_decoder(self.format, self.schema.registry)
+        return self.format if is_decoder(self.format) else None
+
+    @property
     def decoders(self) -> tuple[str, ...]:
-        """The formats that name a function of the user's."""
-        return (*filter(is_decoder, (self.format, self.key_format)),)
+        """What decodes the payloads and the keys outside the thread that reads them."""
+        decoders = (self.payload_decoder, self.key_format if is_decoder(self.key_format) else None)
+        return tuple(filter(None, decoders))
 
     @property
     def has_owners(self) -> bool:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from edgewater.errors import DecodeError
+from stream_jobs.ingest.mappings.decoders.batches import parse_with_decoder
 from stream_jobs.ingest.mappings.decoding.payloads import parse_payload
 from stream_jobs.kafka.schema_registry import HEADER_BYTES, RegistrySettings, SchemaRegistry, read_schema_id
 
@@ -33,11 +34,13 @@ class SchemaSource:
 class Encoding:
     """Has `parse`, which returns None for no bytes, and raises DecodeError for malformed ones."""
 
-    def __init__(self, name: str, source: SchemaSource | None = None) -> None:
-        """Raise InvalidSchemaError if the file of `source` cannot be used."""
+    def __init__(self, name: str, source: SchemaSource | None = None, decoder: str | None = None) -> None:
+        """Raise InvalidSchemaError if the file of `source` cannot be used. A `decoder` does all the work."""
         self._registry_parser: RegistryParser | None = None
         self.parse: Callable[[bytes], Any]
-        if source is not None and source.registry is not None:
+        if decoder is not None:
+            self.parse = functools.partial(parse_with_decoder, decoder)
+        elif source is not None and source.registry is not None:
             self._registry_parser = RegistryParser(name, SchemaRegistry(source.registry))
             self.parse = self._registry_parser.parse
         elif source is not None:

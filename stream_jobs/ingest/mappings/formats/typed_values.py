@@ -13,6 +13,7 @@ from stream_jobs.ingest.mappings.decoding.payloads import DEPTH_MAX, to_json_flo
 
 _UNCHANGED_TYPES = frozenset({str, int, bool, bytes, type(None)})
 _DECIMAL_EXPONENT_MAX = 1000
+_INT64_END = 1 << 63
 
 
 class InvalidSchemaError(RejectError):
@@ -53,6 +54,6 @@ def convert_decimal(value: Decimal) -> int | float | str:
         raise DecodeError(f"a decimal has more than {_DECIMAL_EXPONENT_MAX} digits")
     text = format(value, "f")
     if "." not in text:
-        return int(text)
+        return int(text) if abs(value) < _INT64_END else text
     number = float(text)
     return number if Decimal(repr(number)) == value else text

@@ -211,7 +211,7 @@ class HttpApp:
 
 def _check_decoder(mapping: Mapping) -> None:
     if find_decoder_problem(mapping.decoders):  # The status has the reason, which may quote the user's code.
-        raise RefusedRequestError(503, "the mapping's decoder cannot be loaded; send the request again")
+        raise RefusedRequestError(503, "the mapping's decoder or schema cannot be loaded; send the request again")
 
 
 def _refer_to_owner() -> Response:

@@ -374,28 +374,22 @@ class KafkaMapping:
         self, reader: TopicReader, partition: int, records: Sequence[TopicRecord], plan: ChunkPlan | None = None
     ) -> None:
         """Append the rows of these records, chunk by chunk. `plan` is an earlier process's plan for them."""
-        handler = None
-        while handler is not self._handler:  # An edit during either wait may change what the other needs.
-            handler = self._handler
-            self._wait_for_schemas(reader, records)
-            batch = self._await_decoders(records)
-
-        self._report_binary_keys(records)
-        with batch.apply():
+        with self._await_decoders(records).apply():
             self._process_chunks(reader, partition, records, plan)
 
     def _await_decoders(self, records: Sequence[TopicRecord]) -> DecoderBatch:
-        """Return the results of the user's decoders for these records. Wait while one of them cannot be loaded."""
+        """Return the results of the user's decoders for these records. Wait while one is missing, or a schema."""
+        backoff = Backoff(*_RETRY_S)
         while True:
             batch = DecoderBatch(list_decoder_inputs(self._handler, records))
             while not batch.wait(_READ_TIMEOUT_S):
                 if self._stopping.is_set() and time.monotonic() >= self._stop_at_s:
                     raise _UnfinishedError
-            if not batch.lacks_any(self.mapping.decoders):
+            if not batch.lacks_any(self.mapping.decoders) and self._fetch_schemas(records):
                 return batch
 
             self.state = "connected"  # The outage must not hold up the start or a reload.
-            if self._stopping.wait(_RETRY_S[0]):
+            if self._stopping.wait(backoff.next_s()):
                 raise _UnfinishedError
             # An edit may be the correction. A new name must wait for `_switch_handler()`, which moves the offsets.
             self._handler = self._latest_handler
@@ -404,6 +398,7 @@ class KafkaMapping:
     def _process_chunks(
         self, reader: TopicReader, partition: int, records: Sequence[TopicRecord], plan: ChunkPlan | None
     ) -> None:
+        self._report_binary_keys(records)
         delays_us = self._ties[partition].compute_delays_us(records) if self.mapping.stores_tombstones else []
         while records:
             time_us = self._clock.time_us() if plan is None else plan.time_us
@@ -435,28 +430,19 @@ class KafkaMapping:
             delays_us = delays_us[record_count:]
             plan = None
 
-    def _wait_for_schemas(self, reader: TopicReader, records: Sequence[TopicRecord]) -> None:
-        """Fetch the records' schemas before a plan is committed, so that an outage never decides what a chunk has."""
-        backoff = Backoff(*_RETRY_S)
-        while True:
-            decoder = self._handler.decoder
-            try:
-                decoder.encoding.fetch_schemas(record.value for record in records)
-                decoder.record_keys.encoding.fetch_schemas(record.key for record in records)
-            except RegistryError as error:
-                if not self.registry_problem:
-                    _log.warning("mapping %s: %s", self.mapping.name, error)
-                self.registry_problem = f"waits for a schema: {error}; its records stay in {self.mapping.kafka}"
-            else:
-                self.registry_problem = ""
-                return
-
-            self._commit_positions(reader)
-            if self._stopping.wait(backoff.next_s()):
-                raise RetryError("stopped while it waited for a schema")
-            if (edited := self._latest_handler).mapping.name == self.mapping.name:
-                self._handler = edited  # An edit may have corrected the registry's address or login.
-                self.mapping = edited.mapping
+    def _fetch_schemas(self, records: Sequence[TopicRecord]) -> bool:
+        """Return False if the registry fails. This comes before any plan, so an outage never changes a chunk."""
+        decoder = self._handler.decoder
+        try:
+            decoder.encoding.fetch_schemas(record.value for record in records)
+            decoder.record_keys.encoding.fetch_schemas(record.key for record in records)
+        except RegistryError as error:
+            if not self.registry_problem:
+                _log.warning("mapping %s: %s", self.mapping.name, error)
+            self.registry_problem = f"waits for a schema: {error}; its records stay in {self.mapping.kafka}"
+            return False
+        self.registry_problem = ""
+        return True
 
     def _report_binary_keys(self, records: Sequence[TopicRecord]) -> None:
         """Raise an alert, at most once an hour, if a column gets keys as text that are not text."""

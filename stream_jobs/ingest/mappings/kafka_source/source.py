@@ -92,6 +92,8 @@ class KafkaSource(MappingSource):
             entry["outage"] = "its Kafka cluster does not answer"
         elif entry["state"] == "waiting":
             entry["outage"] = "its Kafka topic does not exist"
+        elif reader.registry_problem:
+            entry["outage"] = "its schema registry fails"
         elif self.is_ready(entry["mapping"]):
             entry["outage"] = ""  # It does not need the shared writer.
         else:

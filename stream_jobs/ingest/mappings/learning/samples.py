@@ -5,6 +5,7 @@ from typing import Any, Literal, NamedTuple
 
 from edgewater.errors import DecodeError
 from stream_jobs.ingest.mappings.decoding.payloads import DEPTH_MAX
+from stream_jobs.ingest.mappings.formats.encodings import SERIALIZER_FORMATS
 from stream_jobs.ingest.mappings.formats.parsers import get_parser
 
 Keys = dict[str, Any]
@@ -41,9 +42,10 @@ class Finding(NamedTuple):
 
 def parse_sample(message: SampledMessage, payload_format: str) -> Sample:
     """Return the message with its value. An unreadable one has none, and the checks report it as a dead letter."""
+    # A Sparkplug message depends on earlier ones. Its format leaves nothing to guess, and neither does a schema.
+    has_parser = payload_format not in ("sparkplug", *SERIALIZER_FORMATS)
     try:
-        # A Sparkplug message depends on earlier ones, and its format leaves nothing to guess.
-        value = None if payload_format == "sparkplug" else get_parser(payload_format)(message.payload)
+        value = get_parser(payload_format)(message.payload) if has_parser else None
     except DecodeError:
         value = None
     return Sample(*message, value)

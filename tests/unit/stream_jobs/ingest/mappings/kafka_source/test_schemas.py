@@ -14,12 +14,13 @@ import pytest
 from confluent_kafka.schema_registry import SchemaReference
 from confluent_kafka.serialization import MessageField
 
-from edgewater.errors import DecodeError, RetryError, SettingsError
+from edgewater.errors import DecodeError, SettingsError
 from stream_jobs.dead_letters.mapped_messages import decode_letter
 from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
 from stream_jobs.ingest.mappings.definition.config import parse_mappings
 from stream_jobs.ingest.mappings.formats.avro import AvroParser
 from stream_jobs.ingest.mappings.formats.encodings import Encoding, SchemaSource
+from stream_jobs.ingest.mappings.kafka_source.reader import _UnfinishedError
 from stream_jobs.kafka.schema_registry import RegistryError, RegistrySettings, SchemaRegistry
 from tests.support.data.certificates import Authority
 from tests.support.data.kafka_runs import AT_US, Run, Topic
@@ -186,7 +187,7 @@ def test_paused_mapping_stops_on_request_and_continues_with_a_corrected_address(
     wrong = f'format = "avro"\nschema_registry = "{registry.url}/wrong"\n{COLUMNS}'
     stopped = Run(wrong)
     stopped.stop()
-    with pytest.raises(RetryError):
+    with pytest.raises(_UnfinishedError):
         stopped.read(topic)
 
     run = Run(wrong)
