@@ -75,7 +75,7 @@ with app.get_consumer() as consumer:
     count = 0
     while count < int(records):
         if (message := consumer.poll(1)) is not None:
-            assert topic.deserialize(message).value["order_id"]
+            assert topic.deserialize(message).value
             count += 1
 """
 

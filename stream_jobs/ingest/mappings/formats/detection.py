@@ -63,7 +63,7 @@ def describe_binary(topic: str, payload: bytes) -> str:
         if payload.startswith(magic):
             return f"it is compressed with {compression}, which mappings do not read"
     if len(payload) in (4, 8):
-        return f'if it is an integer from one of Kafka\'s serializers, write format = "int{8 * len(payload)}"'
+        return f'it is not recognized; if it is a big-endian integer, write format = "int{8 * len(payload)}"'
     if read_schema_id(payload):
         return 'it starts with the header of a schema registry: set schema_registry, and format = "avro" or "protobuf"'
     return "it is not recognized as msgpack, cbor or sparkplug; avro and protobuf need their `format` and a schema"

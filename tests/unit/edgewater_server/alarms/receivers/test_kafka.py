@@ -65,3 +65,11 @@ def test_refused_message_does_not_stop_those_of_other_devices(tmp_path, monkeypa
         SENT,
     ]
     assert kafka_rows.connect.call_count == 3  # A producer repeats an error for all further records.
+
+
+def test_row_of_a_record_without_a_key_leaves_without_one(tmp_path, monkeypatch):
+    receiver = load_receiver(tmp_path, 'kafka = "alarms"\nserver = "127.0.0.1:9092"')
+    producer = connect_to_mock(monkeypatch, None, None)
+
+    assert send(receiver, message(device="k--"), message(device="k--k--")) == [SENT, SENT]
+    assert [call.args[2] for call in producer.send.call_args_list] == [None, b"k--"]

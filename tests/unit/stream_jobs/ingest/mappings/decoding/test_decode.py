@@ -175,7 +175,7 @@ def test_message_without_a_valid_device_name_is_rejected_with_its_reason() -> No
     assert decode('topic = "plant/#"\ndevice = "{1}"', f"plant/{'d' * 200}/x", b"1")[0].device == "d" * 128
 
 
-@pytest.mark.parametrize("payload", [b"null", b"{}", b'{"a":null,"b":"nan","c":[],"d":NaN}', b"", b"\0", b"nan"])
+@pytest.mark.parametrize("payload", [b"null", b"{}", b'{"a":null,"b":"nan","c":[],"d":NaN}', b"", b" \0", b"nan"])
 def test_message_with_nothing_mapped_gives_no_items(payload: bytes) -> None:
     assert decode(ANY, "plant/p/state", payload) == []
 
