@@ -63,6 +63,8 @@ _GATHER_S = 0.004
 """The delay before each read in a flood. A wake-up costs this process and the broker more than a message does."""
 _DECODER_WAIT_S = 0.001
 """At a shutdown, this keeps the loop from spinning while a decoder of the user's works."""
+_DRAIN_SHARE = 0.5
+"""This part of `stop_timeout_s` is reserved for writing what has been decoded."""
 _STATUS_INTERVAL_S = 0.5
 _DEVICES_INTERVAL_S = 2.0
 _TICK_INTERVAL_S = 0.1
@@ -341,10 +343,7 @@ class MappingService:
         deadline_s = time.monotonic() + self._settings.stop_timeout_s
         for source in self._sources:
             source.stop()
-        for source in self._sources:
-            while self._log_writer.ready and time.monotonic() < deadline_s and source.decode_accepted():
-                self._append_and_acknowledge()
-                time.sleep(_DECODER_WAIT_S)
+        self._decode_accepted(deadline_s - _DRAIN_SHARE * self._settings.stop_timeout_s)
 
         self._flush()
         self._drain(deadline_s)
@@ -355,6 +354,15 @@ class MappingService:
             self._log_writer.put(EncodedRecord(device, "", value, None))
         self._drain(deadline_s)
         _log.info("stopped with %s in flight", count_of(self._log_writer.pending_count, "append"))
+
+    def _decode_accepted(self, deadline_s: float) -> None:
+        """Serve the sources in turn, so that a decoder that hangs costs only its own messages their acknowledgement."""
+        busy = list(self._sources)
+        while busy and self._log_writer.ready and time.monotonic() < deadline_s:
+            busy = [source for source in busy if source.decode_accepted()]
+            if busy:
+                self._append_and_acknowledge()
+                time.sleep(_DECODER_WAIT_S)
 
     def _drain(self, deadline_s: float) -> None:
         self._append_and_acknowledge()

@@ -1,5 +1,6 @@
 """Test that each kind of source waits for its decoder without holding up the loop, and loses nothing in an outage."""
 
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -90,6 +91,15 @@ def test_mqtt_outage_is_a_problem_and_makes_no_dead_letter(mqtt, tmp_path, monke
     until(lambda: mqtt.serve() == [1, 2], what="the rows")
     assert not mqtt.get_problem()
     assert mqtt.session.counts.dead_letters == 0
+
+
+def test_shutdown_decodes_the_held_messages(mqtt, tmp_path):
+    write_decoder(tmp_path)
+    mqtt.send(1, "plug/power", pack(7))
+    mqtt.service._log_writer.state = "connected"
+    mqtt.service._append_and_acknowledge = lambda: None
+    mqtt.service._decode_accepted(time.monotonic() + DEADLINE_S)
+    assert [item.readings for item in mqtt.items] == [{"power": 7}]
 
 
 def test_service_that_becomes_a_standby_leaves_held_messages_to_the_owner(mqtt, tmp_path):
