@@ -30,11 +30,13 @@ from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
 from edgewater.system.zone_offsets import describe_skipped_time
 from edgewater.text.plurals import count_of
+from stream_jobs.ingest.mappings.decoders.batches import load_decoders
 from stream_jobs.ingest.mappings.decoding.decode import DecodedItem, MessageDecoder
 from stream_jobs.ingest.mappings.decoding.device_owners import DeviceOwners
 from stream_jobs.ingest.mappings.decoding.line_decoder import UNTIMED
 from stream_jobs.ingest.mappings.decoding.spellings import TextFields
 from stream_jobs.ingest.mappings.definition.config import load_mappings, parse_mappings
+from stream_jobs.ingest.mappings.definition.mapping_files import list_decoder_files, list_schema_files
 from stream_jobs.ingest.mappings.definition.rules import Mapping
 from stream_jobs.ingest.mappings.owner_file import find_run_dir, read_owners
 from stream_jobs.ingest.mappings.settings import MappingSettings
@@ -63,8 +65,12 @@ def open_mapped_file(path: Path, config: Path, name: str, topic: str) -> MappedF
         raise SettingsError(f"mapping {name} writes the stream {mapping.stream}, and only readings can be imported")
 
     table = next(table for table in TomlFile.read(config).tables["mappings"] if table["name"] == name)
+    load_decoders(mapping.decoders)
+    tables = {"mappings": [table]}
+    files = [*list_decoder_files(tables, config.parent), *list_schema_files(tables, config.parent)]
+    versions = [hashlib.sha256(file.read_bytes()).hexdigest() for file in files]
     # The table may have passwords, so only its digest is stored.
-    digest = hashlib.sha256(json.dumps([table, topic], sort_keys=True, default=str).encode()).hexdigest()
+    digest = hashlib.sha256(json.dumps([table, topic, *versions], sort_keys=True, default=str).encode()).hexdigest()
     settings = load_settings(MappingSettings, "mapping", file=config)
     owners = read_owners(find_run_dir(settings.run_dir, config))
     return MappedFile(path, mapping, f"mapping {name} {digest}", topic, settings.payload_bytes_max, owners=owners)

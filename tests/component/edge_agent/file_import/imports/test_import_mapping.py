@@ -16,6 +16,7 @@ from stream_jobs.ingest.mappings.definition.config import load_mappings
 from stream_jobs.ingest.mappings.history import messages
 from stream_jobs.ingest.mappings.history.mapped_file import open_line_protocol, open_mapped_file
 from tests.support.cases import as_extended
+from tests.support.data.decoders import FORMAT, write_decoder
 from tests.support.fakes.import_harness import MemoryImportHarness
 
 AT_S = 1_767_225_600
@@ -236,3 +237,15 @@ def test_recording_keeps_the_bare_times_that_a_live_preset_replaces(harness, pre
     recording = f'{topic} {{"{key}": "2026-01-01T00:00:07", "model": "plug", "power": 3}}\n'
     run(harness, recording, f'preset = "{preset}"\n[project]\ntimezone = "America/Chicago"\n')
     assert ("plug", "power", 7, 3) in list_rows(harness)
+
+
+def test_recording_is_read_with_the_decoder_whose_edit_is_another_mapping(harness):
+    source = f"def parse(payload):\n    return dict(at={AT_S} + payload[0], level=payload[1])"
+    write_decoder(harness.directory, source)
+    run(harness, "r/a 000a\nr/a 01ff\n", JSON + FORMAT)
+    assert list_rows(harness) == [("a", "level", 0, 10), ("a", "level", 1, 255)]
+
+    arguments = (harness.directory / "history", harness.directory / "edgewater.toml", "m", "")
+    earlier = open_mapped_file(*arguments).definition
+    write_decoder(harness.directory, source.replace("level", "depth"))
+    assert open_mapped_file(*arguments).definition != earlier
