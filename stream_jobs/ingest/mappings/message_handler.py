@@ -539,6 +539,10 @@ class MappingMessageHandler:
             if fault is TimeFault.UNREADABLE:
                 self._reported_times_of_receipt = self.counts.times_of_receipt  # The problem explains these rows.
 
+    def note_problem(self, cause: str, text: str) -> None:
+        """Start or prolong a problem that the source has found in the messages."""
+        self._renew_problem(cause, text, self._clock.monotonic_s() + TIME_PROBLEM_S)
+
     def _renew_problem(self, cause: str, text: str, end_s: float) -> None:
         """Start or prolong a problem, which keeps its first text while it lasts."""
         text = self.list_problems().get(cause, text)

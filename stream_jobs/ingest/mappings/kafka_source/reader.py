@@ -73,7 +73,6 @@ _MISSING_TOPIC_INTERVAL_S = 1.0
 """The time between checks for a topic that does not exist yet."""
 _PROBE_INTERVAL_S = 5.0
 """After this long without a record, the mapping checks that its cluster still answers."""
-_KEY_ALARM_INTERVAL_S = 3600.0
 _COMMIT_INTERVAL_S = 3600.0
 """Offsets are recommitted this often, because Kafka expires those of a group that commits nothing for a week."""
 
@@ -118,7 +117,6 @@ class KafkaMapping:
         """The partitions whose position has not been committed yet."""
         self._ties: dict[int, TiedTimes] = defaultdict(TiedTimes)
         self._committed_at_s = 0.0
-        self._key_alarm_at_s = 0.0
         self._is_cluster_answering = True
         self._probe_at_s = 0.0
 
@@ -445,16 +443,11 @@ class KafkaMapping:
         return True
 
     def _report_binary_keys(self, records: Sequence[TopicRecord]) -> None:
-        """Raise an alert, at most once an hour, if a column gets keys as text that are not text."""
-        now_s = self._clock.monotonic_s()
-        if self.mapping.key_format or not self.mapping.has_key_column or now_s < self._key_alarm_at_s:
-            return
-        if CONTROL_BYTES.search(b"".join(record.key or b"" for record in records)):
-            self._key_alarm_at_s = now_s + _KEY_ALARM_INTERVAL_S
-            self._alarm(
-                f"mapping {self.mapping.name}: the keys of {self.mapping.kafka} have control bytes, so their column "
-                f"will not match in a join; {KEY_FORMAT_ADVICE}"
-            )
+        """Report a problem if a column gets keys as text that are not text."""
+        has_text_keys = self.mapping.has_key_column and not self.mapping.key_format
+        if has_text_keys and CONTROL_BYTES.search(b"".join(record.key or b"" for record in records)):
+            text = f"stores keys with control bytes as text, which a join will not find; {KEY_FORMAT_ADVICE}"
+            self._handler.note_problem("binary-keys", text)
 
     def _decode_as_earlier(self, records: Sequence[TopicRecord], plan: ChunkPlan, session: str) -> _Chunk | None:
         """Return the chunk as a release up to 0.9 has read it, if that gives the batches of `plan`."""

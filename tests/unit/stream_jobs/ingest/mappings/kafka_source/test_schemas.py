@@ -296,7 +296,7 @@ def test_long_key_fills_its_column_and_keeps_the_device_of_its_bytes(device):
     tombstones = [] if "all" in device else [(1234, None)]
     assert typed.list_cells("id", "n") == [(number, 1) for number in ids] + tombstones
     assert typed.list_cells("device")[:6] == untyped.list_cells("device")[:6]
-    assert [sum("set key_format" in alert for alert in run.alerts) for run in (typed, untyped)] == [0, 1]
+    assert ["binary-keys" in run.handler.list_problems() for run in (typed, untyped)] == [False, True]
 
 
 def test_fields_of_json_and_avro_keys_fill_columns(registry):
