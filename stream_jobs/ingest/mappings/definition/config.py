@@ -196,6 +196,8 @@ def _parse_mapping(table: TomlTable, folder: Path, project_zone: str) -> Mapping
         ignore_topics=(*(preset.ignore_topics if preset else ()), *ignored),
         ends_offline=tuple(table.values.get("ends_offline", preset.ends_offline if preset and not columns else ())),
         device_digests=table.flag("device_digests"),
+        skip_unmatched=table.values.get("skip_unmatched", preset is not None or payload_format == "influx"),
+        watch=table.values.get("watch", not (device_is_key and columns)),
         rules=rules,
         warnings=warnings,
         place=table.location(),

@@ -73,6 +73,14 @@ KEYS: Map[str, tuple[str, str]] = {
     "ignore": ("list", "fields to skip, including their nested fields"),
     "tags": ("list", "for line protocol and Telegraf: the tags that are part of a reading's name (default: all)"),
     "tag_keys": ("boolean", "for line protocol and Telegraf: write a tag as key=value in a name (default: false)"),
+    "skip_unmatched": (
+        "boolean",
+        "skip a message whose mapped fields are all missing or null (default: only with a preset or line protocol)",
+    ),
+    "watch": (
+        "boolean",
+        "report silent devices in `status` (default: true, except for Kafka with `columns` and no `device` or preset)",
+    ),
     "ignore_topics": ("list", "topics to skip; a leading # matches any levels, as in #/set"),
     "names": ("table", "field = name of its reading"),
     "values": ("table", "text = the number it stands for, such as ON = 1"),

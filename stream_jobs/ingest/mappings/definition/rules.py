@@ -160,6 +160,10 @@ class Mapping:
     """The readings whose values end when their device goes offline. `*` stands for any text."""
     device_digests: bool = False
     """Whether a device name that is too long ends with a digest, instead of being cut."""
+    skip_unmatched: bool = False
+    """Whether a message without a mapped value is skipped, instead of becoming a dead letter or a row of NULLs."""
+    watch: bool = True
+    """Whether the silence of the mapping's devices is a problem in `status`."""
     rules: tuple[MappingRule, ...]
     user_words: tuple[str, ...] = field(default=(), repr=False)
     """The words in the user's `values`. Those of the rules include the preset's."""
