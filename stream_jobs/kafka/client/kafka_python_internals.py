@@ -182,6 +182,8 @@ class _FirstRecordOnly:
     `plain` has the whole batch, decompressed.
     """
 
+    is_control_batch = False
+
     def __init__(self, batch: Any) -> None:
         self._batch = batch
         self.plain = b""
@@ -216,7 +218,9 @@ class _FetchedBatches:
 
     def next_batch(self) -> Any:
         batch = self._fetched.next_batch()
-        is_wrapped = batch is not None and batch.magic == 2 and not batch.is_control_batch
+        # Compaction can empty a transaction's marker, whose record kafka-python 3.0.12 reads without a check. Wrapped,
+        # the marker is a batch without records.
+        is_wrapped = batch is not None and batch.magic == 2 and not (batch.is_control_batch and batch.records_count)
         self.last = _FirstRecordOnly(batch) if is_wrapped else batch
         return self.last
 

@@ -4,7 +4,10 @@ from contextlib import closing
 
 import pytest
 from confluent_kafka import Producer
-from kafka.record import default_records
+from kafka import TopicPartition
+from kafka.consumer.fetcher import IsolationLevel
+from kafka.record import MemoryRecords, default_records
+from kafka.record.util import calc_crc32c
 
 from stream_jobs.kafka.client import TopicReader
 from stream_jobs.kafka.client.kafka_python import KafkaAdminClient, KafkaProducer
@@ -13,6 +16,7 @@ from tests.support.services.log_thread import log_thread
 from tests.support.wait import DEADLINE_S, until
 
 TOPIC = "plant"
+CONTROL = 0x20
 SNAPPY = CODECS.index("snappy")
 
 
@@ -68,6 +72,27 @@ def test_every_codec_is_read_also_from_the_middle_of_a_batch(servers, reader, mo
     expected = [(number, b"key", make_value(number), 1_790_000_000_000 + number) for number in range(3, 1200)]
     assert [(record.offset, record.key, record.value, record.timestamp) for record in records] == expected
     assert reader.unreadable == {}
+
+
+def test_transaction_marker_that_compaction_has_emptied_is_skipped(reader):
+    def build_batch(offset, values, attributes=0):
+        builder = default_records.DefaultRecordBatchBuilder(2, 0, bool(attributes), 7, 0, 0, 10**6)
+        for index, value in enumerate(values):
+            builder.append(index, 1, b"key", value, [])
+        batch = builder.build()
+        batch[:8] = offset.to_bytes(8)
+        batch[22] |= attributes
+        batch[17:21] = calc_crc32c(bytes(batch[21:])).to_bytes(4)
+        return bytes(batch)
+
+    fetched = (
+        build_batch(0, [b"a"]) + build_batch(1, [], CONTROL) + build_batch(2, [b"b"]) + build_batch(3, [], CONTROL)
+    )
+    records = reader._consumer._fetcher.PartitionRecords(
+        0, TopicPartition(TOPIC, 0), MemoryRecords(fetched), isolation_level=IsolationLevel.READ_COMMITTED
+    )
+    assert [(record.offset, record.value) for record in records.take()] == [(0, b"a"), (2, b"b")]
+    assert records.next_fetch_offset == 4
 
 
 @pytest.mark.parametrize(
