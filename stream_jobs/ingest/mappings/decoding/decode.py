@@ -11,7 +11,7 @@ Every preset and format goes through the same stages:
 4. The mapping's keys select, name and convert its values (`reading_collector.py`, or `column_values.py`).
 
 A value that cannot be a reading is listed in the first item's `left_out`, and the other values are still used. A
-message in which nothing is mapped yields no rows, which is not an error.
+message that has none of the mapped fields is rejected, unless the mapping has `skip_unmatched` (`unmatched.py`).
 
 Guarantees: any bytes give either rows or a DecodeError. The same message and time of receipt always give the same
 rows, except that Sparkplug B depends on earlier births, and some presets' devices on who came first
@@ -67,6 +67,7 @@ from .payloads import BinaryPayloadError, check_payload_size, decode_text, find_
 from .reading_collector import READINGS_MAX, LeftOut, ReadingCollector, TopicRoute, describe_too_many_readings
 from .record_keys import RecordKeys
 from .uniform_decoder import UniformDecoder
+from .unmatched import describe_unmatched, has_column_field, is_unmatched
 
 __all__ = ["DecodedItem", "MessageDecoder", "UniformItems"]
 
@@ -129,6 +130,7 @@ class MessageDecoder:
         self.time_problems: dict[TimeFault, TimeProblem] = {}
         """The latest example of each fault. The caller removes those that it has reported."""
         self._only_paths = only_paths
+        self._skips_unmatched = mapping.skip_unmatched or only_paths is not None
         self._route_type = route_type
         self._has_key_column = mapping.has_key_column
         self.encoding = Encoding(mapping.format, mapping.schema, mapping.payload_decoder)
@@ -153,7 +155,7 @@ class MessageDecoder:
                     self._fast_paths[id(rule)] = _create_fast_path(rule, route_type)
 
     def decode(self, topic: str, payload: bytes, received_us: int, precision: str = "") -> list[DecodedItem]:  # noqa: PLR0912 - a call would slow the fast path
-        """Return the items of one message, which are none if nothing in it is mapped.
+        """Return the items of one message, which are none if it is empty or the mapping skips it.
 
         `received_us` is the time of receipt in microseconds since 1970 UTC. Raise DecodeError with the reason if the
         message is invalid, or any of its lines. `precision` is the unit of line protocol's timestamps, if it is known.
@@ -284,11 +286,15 @@ class MessageDecoder:
             if len(messages) > ITEMS_MAX:
                 raise DecodeError(f"array of {len(messages)} objects; at most {ITEMS_MAX} are taken")
 
-            return self._decode_messages(route, topic, messages, value, received_us)
+            items = self._decode_messages(route, topic, messages, value, received_us)
         except DecodeError:
             raise
         except RejectError as error:
             raise DecodeError(str(error)) from None
+
+        if not items and not self._skips_unmatched and is_unmatched(route.rule, topic, value, messages):
+            raise DecodeError(describe_unmatched(route.rule, value))
+        return items
 
     def _decode_messages(
         self, route: TopicRoute, topic: str, messages: list[Any], payload: Any, received_us: int
@@ -487,7 +493,9 @@ class MessageDecoder:
             if all(cell is None for cell in row):
                 for path in undecoded:
                     left_out.add_undecoded(rule, path)
-                return None
+                if undecoded or self._skips_unmatched or not has_column_field(rule, nested or value, route.reading):
+                    return None
+                row, size = self.build_row({}, rule, topic, received_us, is_tombstone=True)
             device = device or self.resolve_device(rule, topic, field)
             return DecodedItem(device, at_us, measured_us is None, {}, row, size, dst_time=dst_time)
 

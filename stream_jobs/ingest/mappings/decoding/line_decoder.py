@@ -292,4 +292,5 @@ def _add_column_values(point: dict[str, Any], columns: Iterable[ColumnRule]) -> 
     for column in columns:
         if find_field(point, column.path) is None:
             key = column.path if column.path in values else column.path.removeprefix(f"{point['name']}.")
-            point[column.path] = values.get(key)
+            if key in values:
+                point[column.path] = values[key]

@@ -21,7 +21,7 @@ def find_unused_entries(mapping: Mapping, topic: str, payload: bytes, received_u
         return {}
 
     def decode(**changes: Any) -> list[Any] | None:
-        changed = dataclasses.replace(mapping, rules=(dataclasses.replace(rule, **changes),))
+        changed = dataclasses.replace(mapping, rules=(dataclasses.replace(rule, **changes),), skip_unmatched=True)
         try:
             return MessageDecoder(changed, PAYLOAD_BYTES_MAX).decode(topic, payload, received_us)
         except DecodeError:

@@ -117,7 +117,8 @@ class MappedFile:
             )
             for rule in mapping.rules
         )
-        self._mapping = dataclasses.replace(mapping, rules=rules)
+        # The file keeps the messages in which nothing is mapped, and a note counts them.
+        self._mapping = dataclasses.replace(mapping, rules=rules, skip_unmatched=True)
         self._payload_bytes_max = payload_bytes_max
         self._timezone = mapping.rules[0].timezone
         self._shares_device_clock = not any(

@@ -190,7 +190,10 @@ def _draft_tables(family: _Family, roles: LevelRoles, samples: list[Sample]) -> 
         layout = guess_layout(record_set)
         keys, findings = _draft_device(levels, roles, record_set, layout, in_topic=family.device_in_topic)
         keys |= _draft_names(levels, roles, record_set, layout, is_alone=is_alone)
-        keys["items"] = _draft_items(record_set, len(samples), is_alone=is_alone)
+        is_in_every_message = len({record.message for record in record_set.records}) == len(samples)
+        keys["items"] = _draft_items(record_set, is_always_alone=is_alone and is_in_every_message)
+        if keys["items"] and not is_in_every_message:
+            keys["skip_unmatched"] = True  # The topic's other messages would become dead letters.
         keys |= layout.time
         keys["ignore"] = _list_ignored_fields(keys, record_set, layout)
         keys["values"] = _draft_boolean_values(samples)
@@ -199,12 +202,11 @@ def _draft_tables(family: _Family, roles: LevelRoles, samples: list[Sample]) -> 
     return tables
 
 
-def _draft_items(record_set: RecordSet, message_count: int, *, is_alone: bool) -> str:
+def _draft_items(record_set: RecordSet, *, is_always_alone: bool) -> str:
     """Return the `items` key. It needs no `.*` if it is the only list, and every message has it."""
     items = record_set.items
     is_plain_list = items.count("*") == 1 and len(items) > 1 and not any(record.key for record in record_set.records)
-    is_in_every_message = len({record.message for record in record_set.records}) == message_count
-    if is_plain_list and is_alone and is_in_every_message:
+    if is_plain_list and is_always_alone:
         return items.removesuffix(".*")
     return items
 

@@ -5,6 +5,7 @@ This needs no knowledge of the mapping, so it also sees what a preset's code dro
 Limits: tracing takes time quadratic in a payload's values. A tracer stops after WORK_MAX such steps.
 """
 
+import dataclasses
 import re
 from collections import Counter
 from collections.abc import Sequence
@@ -131,7 +132,7 @@ class Tracer:
     """Traces samples through one mapping. Samples with the same fields and readings share one result."""
 
     def __init__(self, mapping: Mapping, now_us: int) -> None:
-        self._decoder = MessageDecoder(mapping, PAYLOAD_BYTES_MAX)
+        self._decoder = MessageDecoder(dataclasses.replace(mapping, skip_unmatched=True), PAYLOAD_BYTES_MAX)
         self._now_us = now_us
         self._uses: dict[object, list[Use]] = {}
         self._work = 0

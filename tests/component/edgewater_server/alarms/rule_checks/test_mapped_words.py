@@ -44,7 +44,7 @@ def write_settings(folder: Path, mapping: str, condition: str) -> Path:
         (BOILERS, 'reading = "pump"\nequals = ["stopped", 0]', MESSAGE),
         (BOILERS, 'reading = "pump"\nequals = "off"', ("plant/7", b'{"pump": "off"}')),
         (BOILERS, 'reading = "pump"\nequals = "jam"', ("plant/7", b'{"pump": "jam"}')),
-        (BOILERS + 'fields = ["fan"]', STOPPED, MESSAGE),
+        (BOILERS + 'fields = ["fan"]\nskip_unmatched = true', STOPPED, MESSAGE),
         (BOILERS + 'ignore = ["pump"]', STOPPED, MESSAGE),
         (BOILERS + 'texts = ["pump"]', STOPPED, MESSAGE),
         (BOILERS + 'fields = ["x"]\nnames = { x = "pump" }', STOPPED, ("plant/7", b'{"x": "stopped"}')),

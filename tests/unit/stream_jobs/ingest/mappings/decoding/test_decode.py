@@ -141,7 +141,8 @@ def test_custom_stream_preserves_column_types_exactly() -> None:
     payload = b'{"counter":9007199254740993,"a":{"b":"x"},"ok":true,"when":"2026-01-02T03:04:05.000006Z","level":3}'
     (item,) = decode(text, "plant/p/state", payload)
     assert item.row == (9007199254740993, "x", '{"b":"x"}', True, 1_767_323_045_000_006, 3.0, None)
-    assert decode(text, "plant/p/state", b'{"other":1}') == []
+    with pytest.raises(DecodeError, match="its fields are other"):
+        decode(text, "plant/p/state", b'{"other":1}')
     assert "lone surrogate" in reason(text, "plant/p/state", b'{"a":{"b":"\\ud800"}}')
 
 
