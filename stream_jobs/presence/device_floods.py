@@ -61,7 +61,8 @@ class DeviceFloods:
         for mapping, devices in self._by_mapping.items():
             while devices and (oldest := all_devices[next(iter(devices))]).seen_us < now_us - FLOOD_AGE_MAX_US:
                 self.discard(oldest)
-            if len(devices) < FLOOD_NAMES_MIN:
+            # The keys of business events, such as orders, are often used only once.
+            if len(devices) < FLOOD_NAMES_MIN or all_devices[next(reversed(devices))].unwatched:
                 self._advice.pop(mapping, None)
                 continue
 

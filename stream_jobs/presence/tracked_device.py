@@ -62,6 +62,7 @@ class PresenceRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     retained_us: int = 0
     bridge: BridgeLink | None = None
     topic_names: TopicNames | None = None
+    unwatched: bool = False
 
     def shift(self, offset_us: int) -> PresenceRecord:
         """Return the record with its times converted to a clock that is `offset_us` ahead."""
@@ -124,7 +125,9 @@ class TrackedDevice:
     topic_names: TopicNames | None = None
     """It is None while topics have had only the device's own name, which was last heard at `own_name_us`."""
     own_name_us: int = 0
-    watched: bool = False
+    unwatched: bool = False
+    """Whether only mappings with `watch = false` have seen it, so that its silence is no problem."""
+    has_silence_check: bool = False
     forgotten: bool = False
 
     def copy_interval(self, record: PresenceRecord) -> None:
@@ -286,6 +289,8 @@ class TrackedDevice:
             fields["new_in"] = self.new_in
         if self.last_mapping:
             fields["mapping"] = self.last_mapping
+        if self.unwatched:
+            fields["unwatched"] = True
         if self.announcement is not None:
             self.announcement.add_to_entry(fields)
         if self.retained_us:
@@ -340,6 +345,7 @@ def parse_status_entry(document: object) -> PresenceRecord | None:
             retained_us=round(entry.get("retained_at", 0) * 1e6),
             bridge=parse_bridge_link(entry),
             topic_names={name: round(at_s * 1e6) for name, at_s in entry.get("topic_names", {}).items()} or None,
+            unwatched=entry.get("unwatched") is True,
         )
     except (*DECODE_ERRORS, KeyError, UnicodeError, OverflowError):
         return None
