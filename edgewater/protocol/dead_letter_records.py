@@ -1,9 +1,10 @@
 """The log record that carries an MQTT payload without a valid header to the `dead_letters` table.
 
 The record goes to the topic `edgewater.batches`. Its value is the msgpack array [version, time in microseconds, MQTT
-topic, reason, payload, payload size]. It has no wire header, so deduplication classifies it as malformed and the worker
-writes it to `dead_letters`. The bridge wraps a batch with a valid header only if the header names a different device
-than the MQTT topic.
+topic, reason, payload, payload size]. The letter of a Kafka record has its `RecordOrigin` as a further element, which
+earlier releases ignore. It has no wire header, so deduplication classifies it as malformed and the worker writes it to
+`dead_letters`. The bridge wraps a batch with a valid header only if the header names a different device than the MQTT
+topic.
 
 Guarantees: a dead letter is written at least once while the log accepts appends, but one that is in flight when the
 bridge is killed may be lost. Its sender is not notified in either case.
@@ -26,11 +27,22 @@ from edgewater.protocol.decoding_types import prepare_type
 _VERSION = 1
 PAYLOAD_BYTES_MAX = 512 * 1024
 TEXT_CHARACTERS_MAX = 500
+KEY_BYTES_MAX = 16_384
+"""A mapping reads no more of a key either."""
 RATE_MAX = 1000
 """The number of dead letters that one process writes per second, and the size of a burst."""
 
 
-class DeadLetter(msgspec.Struct, array_like=True, frozen=True):
+class RecordOrigin(msgspec.Struct, array_like=True, frozen=True):
+    """The Kafka record that a mapping has rejected. `source` is TOPIC/PARTITION, and `time_us` dates its rows."""
+
+    source: str
+    offset: int
+    key: bytes | None
+    time_us: int
+
+
+class DeadLetter(msgspec.Struct, array_like=True, frozen=True, omit_defaults=True):
     """A rejected payload, with its MQTT topic and the reason for rejecting it."""
 
     version: int
@@ -39,6 +51,7 @@ class DeadLetter(msgspec.Struct, array_like=True, frozen=True):
     reason: str
     payload: bytes
     payload_bytes: int
+    origin: RecordOrigin | None = None
 
 
 class TokenBucket:
@@ -77,6 +90,13 @@ def encode_dead_letter(payload: bytes, *, topic: str, reason: str, time_us: int)
             len(payload),
         )
     )
+
+
+def add_origin(data: bytes, origin: RecordOrigin) -> bytes:
+    """Return the value of a log record with the origin of its payload."""
+    if origin.key is not None:
+        origin = msgspec.structs.replace(origin, key=origin.key[:KEY_BYTES_MAX])
+    return msgspec.msgpack.encode(msgspec.structs.replace(decode_dead_letter(data), origin=origin))
 
 
 def decode_dead_letter(data: bytes) -> DeadLetter:

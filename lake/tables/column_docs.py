@@ -60,6 +60,10 @@ _DESCRIPTIONS_BY_TABLE = {
         "step_table": "the first table of the step with key= that failed, or null",
         "row_key": "the key of the row for which that step failed, as a JSON array",
         "row_ts": "the time of that row",
+        "source": "TOPIC/PARTITION of the Kafka record that a mapping rejected, or null",
+        "source_offset": "that record's offset",
+        "source_key": "that record's key",
+        "source_ts": "that record's timestamp",
     },
     "skipped": {
         "device": "the device whose rows will never arrive; null if any device may lack rows",

@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from edgewater.errors import DecodeError, RejectError, quote_value
 from edgewater.protocol.child_batches import count_child_rows, is_child_batch, split_children
+from edgewater.protocol.dead_letter_records import RecordOrigin
 from edgewater.protocol.dedup import Outcome, Verdict
 from edgewater.protocol.fixed_phrases import parse_failed_step, was_too_new
 from edgewater.protocol.names import new_epoch
@@ -69,6 +70,7 @@ class StoredDeadLetter(NamedTuple):
     offset: int | None
     received_at_us: int
     job: str | None
+    origin: RecordOrigin | None = None
 
 
 class ConvertedLetter(NamedTuple):
@@ -319,9 +321,10 @@ class DeadLetterConverter:
             received_us=letter.received_at_us,
             enrollment=self._enrollment,
             owners=self._owners,
+            origin=letter.origin,
         )
         remaining = [
-            RejectedRecord(record, reason, None, topic=letter.topic, payload=payload)
+            RejectedRecord(record, reason, None, topic=letter.topic, payload=payload, origin=letter.origin)
             for payload, reason in decoded.remaining
         ]
         return (replace(record, value=batch) for batch in _encode_batches(letter, decoded)), remaining

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from edgewater.errors import DecodeError, RejectError
-from edgewater.protocol.dead_letter_records import TEXT_CHARACTERS_MAX
+from edgewater.protocol.dead_letter_records import TEXT_CHARACTERS_MAX, RecordOrigin
 from edgewater.protocol.fixed_phrases import (
     PARTIAL_REASON_PREFIX,
     format_mapping_prefix,
@@ -49,6 +49,7 @@ def decode_letter(
     received_us: int,
     enrollment: Enrollment | None,
     owners: DeviceOwners | None = None,
+    origin: RecordOrigin | None = None,
 ) -> DecodedLetter:
     """Raise RejectError if the letter's mapping is unavailable, or the letter must stay as it is."""
     rejection = parse_mapping_reason(reason)
@@ -57,8 +58,9 @@ def decode_letter(
     mapping = next((mapping for mapping in mappings if mapping.name == rejection.mapping), None)
     if mapping is None:
         raise RejectError(f"mapping {rejection.mapping} rejected it; name the file that has it with --config")
-    if mapping.uses_whole_key and len(topic) >= TEXT_CHARACTERS_MAX:
-        raise RejectError("it has only the start of its record's key; write the record to its Kafka topic again")
+    topic = _restore_topic(mapping, topic, origin)
+    if origin is not None:
+        received_us = origin.time_us
 
     paths = None
     devices: set[str] = set()
@@ -97,6 +99,15 @@ def decode_letter(
             '`time_format`. To store the time of receipt instead, give --config a copy of the settings with time = ""'
         )
     return DecodedLetter(mapping, items, remaining)
+
+
+def _restore_topic(mapping: Mapping, topic: str, origin: RecordOrigin | None) -> str:
+    """Return the topic that stands for a Kafka record's key now. The letter's own topic may have been cut."""
+    if origin is not None and mapping.kafka:
+        return mapping.topic_for_key(origin.key)
+    if mapping.uses_whole_key and len(topic) >= TEXT_CHARACTERS_MAX:
+        raise RejectError("it has only the start of its record's key; write the record to its Kafka topic again")
+    return topic
 
 
 def _decode_message(

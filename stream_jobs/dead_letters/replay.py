@@ -3,6 +3,7 @@
 Guarantees: each dead letter is replayed once, even if two replays run concurrently or one is killed. The replay that
 deletes a dead letter has also written its rows, and the other finds it gone. Dead letters that still fail are left
 unchanged. If only a part of a third-party message still fails, the same transaction adds a dead letter for that part.
+A killed mapping may have left two letters for one Kafka record. Replaying either stores it once, and deletes both.
 
 Limits: a transaction covers at most LETTERS_MAX dead letters and about BYTES_MAX of payloads.
 """
@@ -14,6 +15,7 @@ from typing import Any, Protocol
 
 from edgewater.errors import RejectError
 from edgewater.limits import MIB
+from edgewater.protocol.dead_letter_records import RecordOrigin
 from edgewater.protocol.streams import READINGS
 from lake.api import Lake
 from lake.dead_letters.search import LOG_POSITION_SQL
@@ -32,10 +34,14 @@ BYTES_MAX = 32 * MIB
 
 ConverterFactory = Callable[[FindWritten], DeadLetterConverter]
 """Creates the converter for one transaction."""
-_STABLE_KEY_SQL = (
-    f"md5(concat_ws('/', {LOG_POSITION_SQL}, coalesce(device, ''), coalesce(job, ''), reason, epoch_us(received_at)))"
-)
-"""Distinguishes dead letters with the same location. Their ids cannot, because #2 and #3 shift when one is deleted."""
+_STABLE_KEY_SQL = f"""md5(CASE WHEN source IS NULL
+    THEN concat_ws('/', {LOG_POSITION_SQL}, coalesce(device, ''), coalesce(job, ''), reason, epoch_us(received_at))
+    ELSE concat_ws('/', source, source_offset, epoch_us(source_ts), md5(source_key), md5(payload), reason)
+END)"""
+"""Distinguishes dead letters with the same location. Their ids cannot, because #2 and #3 shift when one is deleted.
+
+The twin letters of a Kafka record have the same key.
+"""
 
 
 class _Queryable(Protocol):
@@ -146,14 +152,19 @@ def _convert_chunk(
     found = [(listed["id"], *stored[identity]) for listed in letters if (identity := _get_identity(listed)) in stored]
     outcome = ReplayOutcome(gone=len(letters) - len(found))
     converter = create_converter(find_written)
-    results = converter.convert([letter for _, _, letter in found])
+    distinct = {key: letter for _, key, letter in found}
+    results = dict(zip(distinct, converter.convert([*distinct.values()]), strict=True))
 
-    keys = []
-    for (letter_id, key, _), result in zip(found, results, strict=True):
+    keys: set[str] = set()
+    for letter_id, key, _ in found:
+        result = results[key]
         if isinstance(result, RejectError):
             outcome.left.append((letter_id, str(result)))
             continue
-        keys.append(key)
+        if key in keys:
+            outcome.known += 1  # Its twin has the rows.
+            continue
+        keys.add(key)
         outcome.written += result.rows > 0
         outcome.known += result.rows == 0
         if result.remaining:
@@ -162,7 +173,7 @@ def _convert_chunk(
     for table, parts in converter.appends.tables.items():
         if table != DEAD_LETTERS:
             outcome.tables[table] += sum(part.num_rows for part in parts)
-    return outcome, converter, keys
+    return outcome, converter, sorted(keys)
 
 
 def _find_written(reader: _Queryable, table: str, batches: set[BatchKey]) -> set[BatchKey]:
@@ -187,7 +198,8 @@ def _fetch_remaining(
     locations = ["/".join(str(part) for part in _get_identity(letter)[:3] if part is not None) for letter in letters]
     rows = reader.query(
         f'SELECT {_STABLE_KEY_SQL} AS key, payload, reason, topic, "partition", "offset", device, job, '  # noqa: S608 - constants
-        "received_at, epoch_us(received_at) AS received_at_us "
+        "received_at, epoch_us(received_at) AS received_at_us, "
+        "source, source_offset, source_key, epoch_us(source_ts) AS source_us "
         f"FROM dead_letters WHERE {LOG_POSITION_SQL} IN (SELECT unnest(?))",
         [locations],
     )
@@ -197,5 +209,7 @@ def _fetch_remaining(
         payload = row.pop("payload")
         identity = _get_identity(row)
         del row["device"], row["received_at"]
-        remaining[identity] = key, StoredDeadLetter(payload=payload or b"", **row)
+        source, *details = (row.pop(name) for name in ("source", "source_offset", "source_key", "source_us"))
+        origin = None if source is None else RecordOrigin(source, *details)
+        remaining[identity] = key, StoredDeadLetter(payload=payload or b"", origin=origin, **row)
     return remaining

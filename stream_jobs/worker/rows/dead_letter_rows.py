@@ -22,6 +22,7 @@ SKIPPED = "skipped"
 def build_dead_letter_rows(letters: Sequence[RejectedRecord]) -> Any:
     """Return a table with one row for each dead letter."""
     headers = [letter.header for letter in letters]
+    origins = [letter.origin for letter in letters]
     columns = {
         "payload": [letter.record.value if letter.payload is None else letter.payload for letter in letters],
         "reason": [_escape_invalid_utf8(letter.reason) for letter in letters],
@@ -33,6 +34,10 @@ def build_dead_letter_rows(letters: Sequence[RejectedRecord]) -> Any:
         "seq": [None if header is None else header.seq_first for header in headers],
         "received_at": [letter.record.append_time_ms * 1000 for letter in letters],
         "job": [letter.job for letter in letters],
+        "source": [None if origin is None else origin.source for origin in origins],
+        "source_offset": [None if origin is None else origin.offset for origin in origins],
+        "source_key": [None if origin is None else origin.key for origin in origins],
+        "source_ts": [None if origin is None else origin.time_us for origin in origins],
     }
     absent = {field.name: pa.nulls(len(letters), field.type) for field in schema.DEAD_LETTERS}
     return pa.table(absent | columns, schema=schema.DEAD_LETTERS)

@@ -23,7 +23,7 @@ import msgspec
 from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol.child_batches import ChildNameError, split_children
 from edgewater.protocol.columns import Column
-from edgewater.protocol.dead_letter_records import decode_dead_letter
+from edgewater.protocol.dead_letter_records import RecordOrigin, decode_dead_letter
 from edgewater.protocol.dedup import Outcome, PartitionDedup, Verdict
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Header, Kind, batch_body, decode_body, decode_skipped, parse_message_header
@@ -71,6 +71,7 @@ class RejectedRecord(NamedTuple):
     topic: str = LOG_BATCHES
     payload: bytes | None = None
     child: str = ""
+    origin: RecordOrigin | None = None
 
 
 class SkippedRows(NamedTuple):
@@ -132,7 +133,7 @@ def _reject_headerless_record(record: ConsumedRecord, problem: str) -> RejectedR
     reason = from_bridge.reason
     if from_bridge.payload_bytes > len(from_bridge.payload):
         reason += f" (the first {len(from_bridge.payload)} of its {from_bridge.payload_bytes} bytes are kept)"
-    return RejectedRecord(record, reason, None, None, from_bridge.topic, from_bridge.payload)
+    return RejectedRecord(record, reason, None, None, from_bridge.topic, from_bridge.payload, origin=from_bridge.origin)
 
 
 def deduplicate(dedup: PartitionDedup, records: Iterable[ConsumedRecord], into: DeduplicationResult) -> None:

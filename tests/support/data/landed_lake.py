@@ -64,6 +64,7 @@ def landed_lake(directory: Path) -> lake.Lake:
             "received_at": [moment(0), moment(1), moment(2), moment(3)],
             "job": [None, "alerts", None, None],
             **{name: [None] * 4 for name in ("step_table", "row_key", "row_ts")},
+            **{name: [None] * 4 for name in ("source", "source_offset", "source_key", "source_ts")},
         },
         schema=DEAD_LETTERS,
     )

@@ -13,7 +13,7 @@ import lake
 from edgewater.cli import main as cli
 from edgewater.errors import RejectError
 from edgewater.limits import EPOCH_FORGET_AFTER_S
-from edgewater.protocol.dead_letter_records import encode_dead_letter
+from edgewater.protocol.dead_letter_records import RecordOrigin, add_origin, encode_dead_letter
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.fixed_phrases import describe_line
 from edgewater.protocol.wire import encode_close
@@ -254,6 +254,25 @@ def test_third_party_message_is_replayed_through_its_current_mapping(
     (row,) = world.rows("readings")
     assert (row["device"], row["name"], row["value"], row["function"]) == ("oven", "power", 12.5, "mapping.plugs")
     assert world.letters() == 0
+
+
+@pytest.mark.parametrize("selection", ["--all", "shop/k/0/0"])
+def test_twin_letters_of_a_kafka_record_are_stored_once_with_its_key_and_time(world: World, selection: str) -> None:
+    key, at_us = b"k" * 600, NOW_US - 3_600_000_000
+    letter = encode_dead_letter(b'{"payload": {"cents": 5}}', topic="shop/k", reason="mapping m: no", time_us=at_us)
+    values = [add_origin(letter, RecordOrigin("shop/0", offset, key, at_us)) for offset in (7, 8, 7)]
+    world.land(records_of(0, values), default_job)
+    config = world.folder / "edgewater.toml"
+    config.write_text(
+        '[[mappings]]\nname = "m"\nkafka = "shop"\nstream = "orders"\n'
+        'columns = { id = "key", cents = { type = "int64", field = "payload.cents" } }\n'
+    )
+
+    assert world.replay(selection, "--config", config) == 0
+    assert [letter["source_offset"] for letter in world.rows("dead_letters")] == ([] if selection == "--all" else [8])
+    assert world.replay("--all", "--config", config) == 0
+    rows = [(row["id"], row["cents"], round(row["ts"].timestamp() * 1e6)) for row in world.rows("orders")]
+    assert rows == [(key.decode(), 5, at_us)] * 2
 
 
 def test_line_of_an_http_request_is_replayed_with_its_precision(world: World) -> None:

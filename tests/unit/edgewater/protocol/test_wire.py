@@ -79,7 +79,7 @@ def test_deeply_nested_message_raises_decode_error() -> None:
         (acknowledgements.decode_acknowledgement, b"\x95" + hello[1:] + b"\x01"),
         (health_reports.decode_report, b"\x9d\x01\x01\x01\x01\x01\xa0\xc2\xa0\x01\xa0\x01\xa0"),
         (shard_tables.decode_table, b"\x94\x01\x01\x90"),
-        (decode_dead_letter, b"\x97\x01\x01\xa0\xa0\xc4\x00\x01"),
+        (decode_dead_letter, b"\x98\x01\x01\xa0\xa0\xc4\x00\x01\xc0"),
         (decode_checkpoint, b"\x96\x01\xa0\x01\xc4\x00\x01"),
         (decode_from_function, b"\xdc" + (len(report) + 1).to_bytes(2) + b"".join(map(msgspec.msgpack.encode, report))),
     ):
