@@ -45,9 +45,13 @@ class KafkaSource(MappingSource):
             if not reader.is_started:
                 reader.state = "standby" if roles[name] is Role.STANDBY else "connecting"
             elif roles[name] is not Role.OWNER:
-                reader.stop()
-                self._leaving.append(reader)
-                self.readers[name] = self._create_reader(self.handlers[name])
+                self.replace_reader(name)
+
+    def replace_reader(self, name: str) -> None:
+        """Stop a mapping's reader. If this service owns the mapping, `tick()` then starts a new one."""
+        self.readers[name].stop()
+        self._leaving.append(self.readers[name])
+        self.readers[name] = self._create_reader(self.handlers[name])
 
     def is_draining(self) -> bool:
         return bool(self._leaving)
