@@ -1,7 +1,7 @@
 """Encode the dead letters of mappings: records with an undecodable payload and the reason.
 
-Limits: each mapping encodes at most RATE_MAX dead letters per second, and raises at most one alert per minute about
-those beyond that.
+Limits: each mapping of MQTT or HTTP encodes at most RATE_MAX dead letters per second, and raises at most one alert per
+minute about those beyond that. One of Kafka has no limit, because its records can wait in their topic.
 """
 
 from collections import defaultdict
@@ -19,7 +19,8 @@ _ALARM_INTERVAL_S = 60.0
 class DeadLetterEncoder:
     """Encodes dead letters, with a rate limit for each mapping so that a faulty one costs the others none."""
 
-    def __init__(self, clock: Clock, alarm: Callable[[str], None]) -> None:
+    def __init__(self, clock: Clock, alarm: Callable[[str], None], *, has_limit: bool = True) -> None:
+        self._has_limit = has_limit
         self._clock = clock
         self._alarm = alarm
         self._rates: dict[str, TokenBucket] = defaultdict(TokenBucket)
@@ -37,7 +38,7 @@ class DeadLetterEncoder:
             if time_us < self._clock.time_us() - 1_000_000:
                 self._rates[mapping] = TokenBucket()
 
-        if self._rates[mapping].try_acquire(now_s):
+        if not self._has_limit or self._rates[mapping].try_acquire(now_s):
             reason = f"{prefix}{format_mapping_prefix(mapping)}{reason}"
             return encode_dead_letter(payload, topic=topic, reason=reason, time_us=time_us)
         if now_s >= self._alarms_at_s.get(mapping, 0.0):

@@ -55,6 +55,7 @@ class MappingReloader:
     def __init__(self, path: Path) -> None:
         """Load the first version. Raise SettingsError if it is invalid."""
         self._path = path
+        self._is_supervised = self.is_under_up
         self._stamp = self._get_stamp()
         self._schema_versions: dict[Path, FileVersion] = {}
         # `up` may restart this process after the last mapping was removed.
@@ -81,7 +82,7 @@ class MappingReloader:
         return self._load_at_s < math.inf or self._trial is not None or self._must_restore
 
     def tick(self, sources: MappingSources, now_s: float) -> None:
-        """Apply the saved version if that is due. Raise the error of a failed source, unless it is on trial."""
+        """Apply the saved version if that is due. Handle the failure of a source, unless a version is on trial."""
         self._follow_trial()
         if self._must_restore:
             if not sources.is_draining:
@@ -89,7 +90,7 @@ class MappingReloader:
                 sources.set_mappings(self._good.mappings)
             return
         if self._trial is None:
-            sources.raise_failure()
+            sources.handle_failures(is_supervised=self._is_supervised)
 
         if now_s < self._poll_at_s:
             return
@@ -135,6 +136,8 @@ class MappingReloader:
         self._load_at_s = math.inf
         self._rejected_digest = self._error = ""
         self._trial = version
+        # A mapping that was failing before says nothing about this version.
+        proven_threads.update(sources.restarts.list_failing_threads())
         self._threads_on_trial = [thread for thread in sources.list_threads() if thread not in proven_threads]
         self._follow_trial()
 

@@ -180,7 +180,7 @@ class MappingService:
 
     def _tick(self, now_s: float) -> None:
         if self._reloader is None:
-            self._sources.raise_failure()
+            self._sources.handle_failures()
         else:
             self._reloader.tick(self._sources, now_s)
         self._sources.tick(now_s)
@@ -218,6 +218,7 @@ class MappingService:
         owned = frozenset((name, source_ids.get(name, ())) for name, role in roles.items() if role is Role.OWNER)
         handed_over = {name for name, role in roles.items() if role is Role.STANDBY}
         with self._devices_lock:
+            self._devices.set_watched({mapping.name: mapping.watch for mapping in self._sources.mappings})
             if handed_over:
                 self._devices.forget_mappings(handed_over if owned else handed_over | {""})
             self._device_files.write(self._clock.time_us(), owned)

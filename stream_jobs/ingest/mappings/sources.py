@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgspec
 
+from edgewater.errors import EdgewaterError
 from edgewater.status.ingest import MappingEntry, MappingStatus
 
 from .counters import MappingCounters
@@ -25,6 +26,7 @@ from .liveness.sent_readings import SentReadings
 from .message_handler import MappingMessageHandler
 from .mqtt_source.source import MqttSource
 from .owner_file import OwnerFile
+from .restarts import ReaderRestarts
 from .source import MappingSource, Role, SourceContext, SourceThread, Turn, combine_states
 
 DRAIN_TIMEOUT_S = 10.0
@@ -42,8 +44,11 @@ class MappingSources:
         self._first_role = first_role
         self._roles: dict[str, Role] = {}
         self._handlers: dict[str, MappingMessageHandler] = {}
-        self._by_kind: dict[str, MappingSource] = {"mqtt": MqttSource(context), "kafka": KafkaSource(context)}
+        kafka = KafkaSource(context)
+        self._by_kind: dict[str, MappingSource] = {"mqtt": MqttSource(context), "kafka": kafka}
+        self.restarts = ReaderRestarts(kafka)
         self._dead_letters = DeadLetterEncoder(context.clock, context.alert)
+        self._kafka_dead_letters = DeadLetterEncoder(context.clock, context.alert, has_limit=False)
         self._all_counters: list[MappingCounters] = []
         self._drain_deadline_s = 0.0
 
@@ -72,11 +77,13 @@ class MappingSources:
 
     @property
     def is_ready(self) -> bool:
-        """True if the log is connected, and every mapping stands by or is connected to a broker or to its Kafka."""
+        """True if the log is connected, and every mapping stands by, is connected to its source, or has failed."""
         for source in self.active:
             for name in source.handlers:
                 role = self._roles[name]
-                if role is Role.UNDECIDED or (role is Role.OWNER and not source.is_ready(name)):
+                if role is Role.UNDECIDED:
+                    return False
+                if role is Role.OWNER and not (source.is_ready(name) or self.restarts.has_failed(name)):
                     return False
         return self._context.log_writer.ready or not self.uses_log_writer
 
@@ -161,7 +168,7 @@ class MappingSources:
             self._context.settings.payload_bytes_max,
             self._context.clock,
             self._context.alert,
-            self._dead_letters,
+            self._kafka_dead_letters if mapping.kafka else self._dead_letters,
             self._on_devices_seen,
             predecessor,
             sent_readings=self.sent_readings,
@@ -190,11 +197,18 @@ class MappingSources:
     def list_threads(self) -> list[SourceThread]:
         return [thread for source in self for thread in source.list_threads()]
 
-    def raise_failure(self) -> None:
-        """Raise the error that has ended the thread of a source, if there is one."""
-        for thread in self.list_threads():
-            if thread.failure is not None:
-                raise thread.failure
+    def handle_failures(self, *, is_supervised: bool = False) -> None:
+        """Restart the Kafka mappings that have failed. Raise the error that has ended the thread of the HTTP port.
+
+        Unless the service `is_supervised`, an error that an operator must correct also ends it if it has no other work.
+        """
+        may_exit = len(self._handlers) == 1 and not is_supervised
+        for kind, source in self._by_kind.items():
+            for thread in source.list_threads():
+                error = thread.failure
+                if error is not None and (kind != "kafka" or (may_exit and isinstance(error, EdgewaterError))):
+                    raise error
+        self.restarts.tick(self._context.clock.monotonic_s())
 
     def close(self) -> None:
         """Close all sources. What is not durable yet stays unacknowledged."""
@@ -240,6 +254,7 @@ class MappingSources:
         if problems := handler.list_problems():
             entry["message_problems"] = problems
         source.add_to_entry(entry)
+        self.restarts.add_to_entry(entry)
         if self._roles[name] is not Role.OWNER:
             entry["outage"] = "its service is not its elected owner"
         return entry
