@@ -137,7 +137,8 @@ def test_kafka_records_give_the_chunks_of_the_general_path(rule, seed, as_column
         keys = generator.sample(KEYS, 2)
         for value in [*map(str.encode, make_objects(generator, rule)), make_array(generator, rule)]:
             at_ms = generator.choice((None, 1_790_000_000_000, 1_792_891_800_000))
-            records.append(SimpleNamespace(key=generator.choice(keys).encode(), value=value, timestamp=at_ms))
+            key = generator.choice(keys).encode()
+            records.append(SimpleNamespace(offset=len(records), key=key, value=value, timestamp=at_ms))
 
     def run(*, general):
         clock, alerts, devices, chunks, left = ManualClock(), [], [], [], records

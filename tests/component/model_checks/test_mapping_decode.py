@@ -166,7 +166,7 @@ def test_fast_path_for_similar_records_gives_identical_batches_and_counts(rule, 
             ]
             text = ",".join(map(":".join, zip(names, values, strict=True)))
             key, at_ms = generator.choice(keys).encode(), generator.choice((None, -1, 1_790_000_000_000))
-            records.append(SimpleNamespace(key=key, value=f"{{{text}}}".encode(), timestamp=at_ms))
+            records.append(SimpleNamespace(offset=len(records), key=key, value=f"{{{text}}}".encode(), timestamp=at_ms))
 
     def chunks(take_alike):
         monkeypatch.setattr(MappingMessageHandler, "handle_uniform", take_alike)

@@ -8,8 +8,9 @@ If the mapping stores tombstones, a record without a value becomes a row of NULL
 of a key that have the same timestamp.
 
 Guarantees: each record becomes rows exactly once, even if the process is killed at any time (see
-`checkpoints.py`). An undecodable record may become two dead letters. Offsets are committed once the rows are in
-the log. Rows are duplicated if the log, the mapping or its settings changed while a chunk was in flight, or if Kafka
+`checkpoints.py`). An undecodable record may become two dead letters, which a replay stores once. Offsets are
+committed once the rows are in the log.
+Rows are duplicated if the log, the mapping or its settings changed while a chunk was in flight, or if Kafka
 has lost the committed offsets. An edit that `set_handler()` passes takes effect between two chunks.
 
 Limits: one chunk of at most RECORDS_MAX records and about CHUNK_BYTES_MAX is processed at a time. After `stop()`, the
@@ -30,12 +31,14 @@ from collections.abc import Callable, Sequence
 
 from edgewater.errors import RetryError
 from edgewater.limits import MIB
+from edgewater.protocol.dead_letter_records import RecordOrigin, add_origin
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 from stream_jobs.cluster.hosts import qualify_name
 from stream_jobs.ingest.mappings.decoders.batches import DecoderBatch
 from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
+from stream_jobs.ingest.mappings.decoding.reading_collector import TopicRoute
 from stream_jobs.ingest.mappings.decoding.record_keys import CONTROL_BYTES, KEY_FORMAT_ADVICE
 from stream_jobs.ingest.mappings.definition.rules import Mapping
 from stream_jobs.ingest.mappings.message_handler import MappingMessageHandler
@@ -402,10 +405,14 @@ class KafkaMapping:
             time_us = self._clock.time_us() if plan is None else plan.time_us
             by_device = plan is not None and plan.version == VERSION_BATCH_PER_DEVICE
             session = "" if by_device else f"mapping.{self.mapping.name}.{partition}"
-            record_count, batches, dead_letters = self._decode_chunk(records, time_us, session, delays_us)
+            record_count, batches, dead_letters = self._decode_chunk(records, time_us, session, delays_us, partition)
             chunk_digest = compute_chunk_digest(self.log_writer.log_id, batches)
             resumed = plan is not None and plan.digest == chunk_digest
-            if plan is not None and not resumed and (earlier := self._decode_as_earlier(records, plan, session)):
+            if (
+                plan is not None
+                and not resumed
+                and (earlier := self._decode_as_earlier(records, plan, session, delays_us, partition))
+            ):
                 record_count, batches, dead_letters = earlier
                 resumed = True
             end = records[record_count - 1].offset + 1
@@ -449,28 +456,36 @@ class KafkaMapping:
             text = f"stores keys with control bytes as text, which a join will not find; {KEY_FORMAT_ADVICE}"
             self._handler.note_problem("binary-keys", text)
 
-    def _decode_as_earlier(self, records: Sequence[TopicRecord], plan: ChunkPlan, session: str) -> _Chunk | None:
-        """Return the chunk as a release up to 0.9 has read it, if that gives the batches of `plan`."""
+    def _decode_as_earlier(
+        self, records: Sequence[TopicRecord], plan: ChunkPlan, session: str, delays_us: Sequence[int], partition: int
+    ) -> _Chunk | None:
+        """Return the chunk as 0.10 or a release before it has read it, if that gives the batches of `plan`."""
         handler = self._handler
         decoder = handler.decoder
-        handler.decoder = MessageDecoder(
-            self.mapping,
-            self._settings.payload_bytes_max,
-            owners=handler.owner_file.owners,
-            route_type=EarlierTopicRoute,
-        )
-        handler.decoder.encoding = decoder.encoding  # These have the chunk's schemas.
-        handler.decoder.record_keys = decoder.record_keys
-        try:
-            record_count, batches, dead_letters = self._decode_chunk(
-                records, plan.time_us, session, skips_tombstones=True
+        for is_before_0_10 in (False, True):
+            handler.decoder = MessageDecoder(
+                dataclasses.replace(self.mapping, skip_unmatched=True),
+                self._settings.payload_bytes_max,
+                owners=handler.owner_file.owners,
+                route_type=EarlierTopicRoute if is_before_0_10 else TopicRoute,
             )
-        finally:
-            handler.decoder = decoder
+            handler.decoder.encoding = decoder.encoding  # These have the chunk's schemas.
+            handler.decoder.record_keys = decoder.record_keys
+            try:
+                record_count, batches, dead_letters = self._decode_chunk(
+                    records,
+                    plan.time_us,
+                    session,
+                    () if is_before_0_10 else delays_us,
+                    partition,
+                    skips_tombstones=is_before_0_10,
+                )
+            finally:
+                handler.decoder = decoder
 
-        if compute_chunk_digest(self.log_writer.log_id, batches) != plan.digest:
-            return None
-        return record_count, batches, dead_letters
+            if compute_chunk_digest(self.log_writer.log_id, batches) == plan.digest:
+                return record_count, batches, dead_letters
+        return None
 
     def _commit_plan(self, reader: TopicReader, partition: int, first_offset: int, plan: ChunkPlan) -> None:
         """Commit the plan of a chunk, along with the positions that other partitions have reached."""
@@ -488,6 +503,7 @@ class KafkaMapping:
         time_us: int,
         session: str,
         delays_us: Sequence[int] = (),
+        partition: int = 0,
         *,
         skips_tombstones: bool = False,
     ) -> _Chunk:
@@ -530,7 +546,8 @@ class KafkaMapping:
                 else:
                     items, letters = self._handler.handle(topic, payload, at_us)
                 if letters:
-                    dead_letters += [EncodedRecord("", topic, letter, None) for letter in letters]
+                    origin = RecordOrigin(f"{self.mapping.kafka}/{partition}", record.offset, record.key, at_us)
+                    dead_letters += [EncodedRecord("", topic, add_origin(letter, origin), None) for letter in letters]
                 for item in items:
                     collector.add(self.mapping, item, PendingMessage())
                     devices.add(item.device)
