@@ -191,3 +191,11 @@ def test_learn_writes_a_project_and_warns_if_that_has_a_password(
     assert find_settings_file() == Path("edgewater.toml")
     assert ("EDGEWATER_MAPPING__MQTT" in err) == is_warned
     assert "sesame" not in out + err
+
+
+def test_draft_for_a_list_that_only_some_messages_have_makes_no_dead_letters_of_the_others():
+    lists = [{"meters": [{"id": name, "power": number} for name in ("east", "west")]} for number in range(5)]
+    samples = [SampledMessage("plant/hall", json.dumps(message).encode()) for message in (*lists, {"uptime": 7})]
+    mappings = parse_mappings(Path("m.toml"), propose_mappings(samples).text)
+    (decoder,) = (MessageDecoder(mapping, 65536) for mapping in mappings if mapping.rules[0].items)
+    assert [len(decoder.decode(*sample, RECEIVED_US)) for sample in samples] == [2] * 5 + [0]
