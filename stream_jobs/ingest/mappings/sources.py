@@ -20,13 +20,13 @@ from edgewater.status.ingest import MappingEntry, MappingStatus
 from .counters import MappingCounters
 from .dead_letter_encoder import DeadLetterEncoder
 from .definition.rules import Mapping
+from .kafka_source.restarts import ReaderRestarts
 from .kafka_source.source import KafkaSource
 from .liveness.activity import DeviceActivity
 from .liveness.sent_readings import SentReadings
 from .message_handler import MappingMessageHandler
 from .mqtt_source.source import MqttSource
 from .owner_file import OwnerFile
-from .restarts import ReaderRestarts
 from .source import MappingSource, Role, SourceContext, SourceThread, Turn, combine_states
 
 DRAIN_TIMEOUT_S = 10.0

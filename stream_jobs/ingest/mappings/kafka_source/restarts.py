@@ -14,9 +14,9 @@ from edgewater.errors import EdgewaterError
 from edgewater.status.ingest import MappingEntry
 from edgewater.system.backoff import Backoff
 from edgewater.system.error_messages import make_printable
+from stream_jobs.ingest.mappings.source import SourceThread
 
-from .kafka_source.source import KafkaSource
-from .source import SourceThread
+from .source import KafkaSource
 
 _log = logging.getLogger(__name__)
 

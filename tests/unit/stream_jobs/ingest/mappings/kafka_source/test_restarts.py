@@ -9,8 +9,8 @@ import pytest
 from edgewater.errors import StopError
 from edgewater.system.clock import ManualClock
 from stream_jobs.ingest.mappings.kafka_source.reader import KafkaMapping
+from stream_jobs.ingest.mappings.kafka_source.restarts import STABLE_S
 from stream_jobs.ingest.mappings.reloader import MappingReloader
-from stream_jobs.ingest.mappings.restarts import STABLE_S
 from stream_jobs.ingest.mappings.service import MappingService
 from stream_jobs.ingest.mappings.settings import MappingSettings
 from tests.support.wait import until
