@@ -40,11 +40,7 @@ from stream_jobs.ingest.mappings.definition.rules import Mapping
 from .counters import MappingCounters
 from .dead_letter_encoder import DeadLetterEncoder
 from .decoders.batches import DecoderInput
-from .decoding.line_decoder import DecodedLines
-from .enrolled_devices import Sender
-from .formats.sparkplug_protobuf import encode_rebirth_request
-from .liveness.activity import LAST_SEEN_FIELD, AvailabilityMessage, DeviceActivity, LastSeenTimes
-from .liveness.availability import (
+from .decoding.availability import (
     AVAILABILITY_PAYLOADS,
     BRIDGE_EVENT_TOPIC_END,
     BRIDGE_STATE_TOPIC_END,
@@ -55,6 +51,10 @@ from .liveness.availability import (
     read_bridge_state,
     read_online_state,
 )
+from .decoding.line_decoder import DecodedLines
+from .enrolled_devices import Sender
+from .formats.sparkplug_protobuf import encode_rebirth_request
+from .liveness.activity import LAST_SEEN_FIELD, AvailabilityMessage, DeviceActivity, LastSeenTimes
 from .liveness.offline_values import OfflineValues
 from .liveness.sent_readings import SentReadings
 from .owner_file import OwnerFile

@@ -10,9 +10,9 @@ from typing import Any
 
 from edgewater.errors import quote_value
 from stream_jobs.ingest.mappings.definition.rules import MappingRule
-from stream_jobs.ingest.mappings.liveness.availability import STATE_TOPIC_ENDS, read_online_state
 from stream_jobs.ingest.mappings.vendors.vendor_records import VendorRecord
 
+from .availability import STATE_TOPIC_ENDS, read_online_state
 from .items import Item, to_places
 from .payloads import find_field
 

@@ -10,10 +10,10 @@ from collections.abc import Collection, Sequence
 
 from edgewater.errors import DecodeError
 from edgewater.text.name_patterns import make_matcher
+from stream_jobs.ingest.mappings.decoding.availability import choose_state_parser, read_online_state
 from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
 from stream_jobs.ingest.mappings.decoding.decoded_items import READING_BYTES, DecodedItem, UniformItems
 
-from .availability import choose_state_parser, read_online_state
 from .sent_readings import SentReading, SentReadings
 
 _UNAVAILABLE = "unavailable"
