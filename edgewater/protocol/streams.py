@@ -40,6 +40,9 @@ CLOCK_CORRECTIONS = "clock_corrections"
 CLOCK_CORRECTION_COLUMNS: Mapping[str, str] = {"ts": "timestamp", "clock": "string", "shift_us": "int64"}
 """At `ts` the device learned that `shift_us` must be added to the timestamps of rows whose `unset_clock` is `clock`."""
 
+MARKS = "edgewater_marks"
+"""Kafka mappings say in this stream how far they have read their topics."""
+
 IMPORTED, REPLAYED = "import", "replay"
 """The function names that batches from imported and replayed files carry."""
 
@@ -56,7 +59,7 @@ PARTIALS_SUFFIX = "_partials"
 def check_user_stream(name: str) -> str:
     """Return `name` if a function or mapping may write to a stream of that name. Otherwise raise RejectError."""
     table = check_stream(name).lower()
-    if table in RESERVED_TABLES:
+    if table in RESERVED_TABLES or table == MARKS:
         raise RejectError(
             f"stream {quote_value(name)} is taken: the table {table} is Edgewater's own; use another, as my_{table}"
         )

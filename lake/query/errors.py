@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from edgewater.errors import RejectError
-from edgewater.protocol.streams import PARTIALS_SUFFIX
+from edgewater.protocol.streams import MARKS, PARTIALS_SUFFIX
 from edgewater.text.suggestions import find_closest_name
 from edgewater.text.tables import escape_text
 from lake.query.limits import QueryLimits
@@ -208,7 +208,7 @@ def _explain_failure(
 
 def _list_usual_tables(names: Collection[str]) -> list[str]:
     """Leave out the tables of Edgewater's own state, and the unmerged rows of the others."""
-    return sorted(name for name in names if name not in STATE_TABLES and not name.endswith(PARTIALS_SUFFIX))
+    return sorted(name for name in names if name not in {*STATE_TABLES, MARKS} and not name.endswith(PARTIALS_SUFFIX))
 
 
 def _explain_dotted_column(reason: str, sql: str, relations: Mapping[str, Sequence[str]]) -> str:

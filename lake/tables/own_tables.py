@@ -6,6 +6,7 @@ prefix `edgewater_` alone reserves nothing, because users may have used it.
 
 from collections.abc import Iterable
 
+from edgewater.protocol.streams import MARKS
 from lake.tables.schema import BUILTIN_TABLES, JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS
 from lake.transaction_log.records import Column
 
@@ -34,8 +35,8 @@ STATE_TABLES = MERGED_STATE_TABLES | {
     "edgewater_sent",
 }
 """The tables in which Edgewater keeps its own state."""
-OWN_TABLES = STATE_TABLES.union(BUILTIN_TABLES)
-DEFAULT_AGES_S = {CONTROL_REQUESTS: 365 * 86_400}
+OWN_TABLES = STATE_TABLES.union(BUILTIN_TABLES, [MARKS])
+DEFAULT_AGES_S = {CONTROL_REQUESTS: 365 * 86_400, MARKS: 7 * 86_400}
 """The retention periods that apply unless the settings give others."""
 
 FROM_STREAM_SQL = "seq IS NOT NULL"

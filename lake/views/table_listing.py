@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from edgewater.protocol.streams import MARKS
 from lake.query.errors import QueryCancelledError, QueryTimeoutError
 from lake.query.limits import QueryLimits
 from lake.query.relations import Relation, build_unreadable_view
@@ -41,7 +42,7 @@ class ListedTable:
     @property
     def is_internal(self) -> bool:
         """Whether Edgewater keeps its own state in the table."""
-        return self.name in STATE_TABLES
+        return self.name in STATE_TABLES or self.name == MARKS
 
 
 @dataclass(slots=True)

@@ -1,4 +1,4 @@
-"""The commands `edgewater jobs list|rename|delete`, which work on the lake's catalog and need no job file."""
+"""The commands `edgewater jobs list|rename|delete|release`, which work on the lake's catalog and need no job file."""
 
 import argparse
 import contextlib
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def add_catalog_commands(commands: Any) -> None:
-    """Add `list`, `rename` and `delete` to `edgewater jobs`."""
+    """Add `list`, `rename`, `delete` and `release` to `edgewater jobs`."""
     add_json_option(
         add_command(
             commands,
@@ -59,6 +59,23 @@ def add_catalog_commands(commands: Any) -> None:
         help="address of the message log that has the job's consumer group (default: the log that runs in --dir)",
     )
     add_credential_options(delete)
+    release = add_command(
+        commands,
+        "release",
+        _run_release,
+        "stop waiting for a Kafka mapping that is gone",
+        "  edgewater jobs release orders\n  edgewater jobs release orders --site north\n",
+        "Windows and idle keys then go on without it. If it returns, its backlog is late, and jobs wait for it again.",
+    )
+    release.add_argument("mapping", metavar="MAPPING", help="the mapping's name, as `edgewater status` gives it")
+    release.add_argument("--site", default="", metavar="NAME", help="its `site` in [mapping], if it has one")
+
+
+def _run_release(arguments: argparse.Namespace) -> None:
+    from stream_jobs.engine.sources.changes import release_source
+
+    release_source(open_selected_commits(arguments), arguments.site, arguments.mapping)
+    print(f"jobs no longer wait for mapping {escape_text(arguments.mapping)}")
 
 
 def _run_list(arguments: argparse.Namespace) -> None:

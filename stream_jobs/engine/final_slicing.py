@@ -1,6 +1,6 @@
 """Evaluate ranges of a final table's windows, each from the rows that the log had received when it closed."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from typing import Any
@@ -24,6 +24,7 @@ from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Span
 from stream_jobs.jobs.final_plans import FinalPlan
+from stream_jobs.jobs.source_gaps import Gap, build_arrival_sql
 
 _HAS_TIME = f"{UNSET_CLOCK} IS NULL AND ts IS NOT NULL"
 
@@ -46,6 +47,7 @@ class FinalSlicer:
         progress: Progress,
         retentions: Mapping[str, Retention],
         limits: QueryLimits,
+        gaps: Sequence[Gap] = (),
     ) -> None:
         self.final = final
         self.is_overtaken = any(
@@ -60,8 +62,7 @@ class FinalSlicer:
         self._final_s = final_s
         self._progress = progress
         self._limits = replace(limits, timezone=final.plan.timezone)
-        self._first_seen = final.window.first_open("received_at", final_s)
-        """SQL for the first window that a row of a joined stream counts for."""
+        self._gaps = gaps
 
     def find_size_cuts(self, start: int, end: int) -> list[int]:
         """Return the windows that cut a range into parts for one transaction each."""
@@ -148,8 +149,10 @@ class FinalSlicer:
 
     def _slice(self, start: int, end: int) -> Slicer:
         """Return a slicer whose streams have only the rows that count for a range."""
-        arrived = f"(received_at IS NULL OR {self._first_seen} < {time_literal(end)})"
-        conditions = {scan.source.name: arrived for scan in self.final.joined}
+        conditions = {
+            scan.source.name: f"(received_at IS NULL OR {self._select_first_seen(scan, start)} < {time_literal(end)})"
+            for scan in self.final.joined
+        }
         conditions[self.final.driving.source.name] = self._select_counted(start, end)
 
         scans = []
@@ -177,10 +180,21 @@ class FinalSlicer:
     def _select_counted(self, start: int, end: int) -> str:
         """Return SQL that is true for the rows of the driving stream that count for a range."""
         window = self.final.window
-        condition = f"{_HAS_TIME} AND {window.is_on_time(self._final_s)} AND {window.of('ts')} < {time_literal(end)}"
+        is_on_time = window.is_on_time(self._final_s, self._select_arrival(self.final.driving, start))
+        condition = f"{_HAS_TIME} AND {is_on_time} AND {window.of('ts')} < {time_literal(end)}"
         if start > BEFORE_ALL:
             condition += f" AND {window.of('ts')} >= {time_literal(start)}"
         return condition
+
+    def _select_arrival(self, scan: Scan, start: int) -> str:
+        """Return SQL for when a row counts as received. One from before the window `start` is on time in any case."""
+        first_us = start + _get_bounds(self.final.driving)[0]
+        gaps = [gap for gap in self._gaps if gap.end_us >= first_us]
+        return build_arrival_sql(self._snapshot.catalog, scan.source, gaps)
+
+    def _select_first_seen(self, scan: Scan, start: int) -> str:
+        """Return SQL for the first window from `start` on that a row of a joined stream counts for."""
+        return self.final.window.first_open(self._select_arrival(scan, start), self._final_s)
 
     def _select_arrivals(self, scan: Scan, table: str, start: int, end: int) -> str:
         """Return a SELECT of the windows at which rows of a joined stream appear, and the first that they affect."""
@@ -189,8 +203,9 @@ class FinalSlicer:
         # Only a bound on the column itself lets DuckDB skip files.
         received_us = start + _get_bounds(self.final.driving)[0]
         recent = f"received_at >= {time_literal(received_us)}" if received_us > BEFORE_ALL else "true"
-        return f"""SELECT {self._first_seen} AS first_seen, {first_affected} AS first_affected
-            FROM {quote_identifier(table)} WHERE {_HAS_TIME} AND {recent} AND {self._first_seen} < {time_literal(end)}
+        first_seen = self._select_first_seen(scan, start)
+        return f"""SELECT {first_seen} AS first_seen, {first_affected} AS first_affected
+            FROM {quote_identifier(table)} WHERE {_HAS_TIME} AND {recent} AND {first_seen} < {time_literal(end)}
             GROUP BY 1"""  # noqa: S608
 
 

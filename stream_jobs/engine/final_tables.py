@@ -1,7 +1,8 @@
 """Write a table that a query with `final=` defines: each window once, when the watermark has passed its closing time.
 
 A row of a stream counts for a window if the log received it before that window closed. So neither a silent device nor
-an engine that was down changes a result. Other tables have no history, and are read as they are.
+an engine that was down changes a result. Other tables have no history, and are read as they are. A Kafka source holds
+the watermark while it is unread, and the rows of such a gap count as received at its start (see `sources/`).
 
 Guarantees: results and the horizon are committed together, oldest first, so no window is skipped or written twice.
 
@@ -34,6 +35,7 @@ from stream_jobs.jobs.final_definitions import find_final_refusal, find_first_op
 from stream_jobs.jobs.final_plans import FinalPlan
 
 from .final_slicing import FinalSlicer
+from .sources.reader import SourceReader
 
 IDLE_INTERVAL_S = 3600.0
 RETRY_INTERVAL_S = 5.0
@@ -49,11 +51,16 @@ class FinalTable:
     """
 
     def __init__(
-        self, context: EngineContext, entry: CatalogEntry, watermark: Callable[[InternalSnapshot], datetime | None]
+        self,
+        context: EngineContext,
+        entry: CatalogEntry,
+        watermark: Callable[[InternalSnapshot], datetime | None],
+        sources: SourceReader,
     ) -> None:
         self._context = context
         self._entry = entry
         self._watermark = watermark
+        self._sources = sources
         self._final_s = get_final_s(entry)
         self._due_s = float("-inf")
         self._cuts: list[int] = []
@@ -98,18 +105,24 @@ class FinalTable:
         if self._lower_future_horizon(snapshot, stored, final, retentions, now_us):
             return True
 
-        end = find_first_open(final, self._final_s, watermark_us)
+        limited = self._sources.limit(snapshot, self._entry.reads, watermark_us)
+        if limited.time_us is None:
+            return self._report(snapshot, stored, limited.problem)
+
+        end = find_first_open(final, self._final_s, limited.time_us)
         if self._empty_until[1] > end:  # The clock was set back.
             self._empty_until = (-1, BEFORE_ALL)
         progress = _skip_written_windows(self._resume(snapshot, stored, final, retentions))
         end = min([end, *(span.start for span in progress.written_ahead)])
         if end <= progress.horizon:
-            return self._report(snapshot, stored, "")  # No further window has closed.
+            return self._report(snapshot, stored, limited.problem)  # No further window has closed.
 
         # Stored tables are read as queries see them, because their last refresh depends on when the engine ran.
         reads_derived = any(source.is_derived for source in final.plan.sources.values())
         inputs = self._context.lake.snapshot() if reads_derived else snapshot
-        slicer = FinalSlicer(inputs, self._entry.name, final, self._final_s, progress, retentions, self._context.limits)
+        slicer = FinalSlicer(
+            inputs, self._entry.name, final, self._final_s, progress, retentions, self._context.limits, limited.gaps
+        )
         if slicer.is_overtaken:
             present_us = max(watermark_us, self._context.read_trusted_time())
             doubtful = Span(progress.horizon, slicer.find_last_dependent(present_us))
@@ -124,7 +137,7 @@ class FinalTable:
             readings=final.plan.readings,
             horizon=horizon,
             invalid=(Span(horizon, end),) if horizon < end else (),
-            error="",
+            error=limited.problem[:ERROR_CHARACTERS_MAX],
         )
 
         if rows.num_rows or self._needs_idle_commit(stored, progress, retentions):

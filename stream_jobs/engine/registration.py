@@ -46,10 +46,12 @@ from lake.user_transactions.commit import commit_pending_rows
 from stream_jobs.jobs.final_definitions import final_options, find_final_refusal, get_final_s, late_view
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.queries import LATE_SUFFIX, CheckedQuery, QueryChecker
+from stream_jobs.jobs.source_gaps import build_arrival_sql
 from stream_jobs.jobs.step_inputs import describe_steps_without_rows
 
 from .frozen_edits import FrozenEdits
 from .migration import adopt_tables, has_old_state
+from .sources.reader import read_stored_sources
 from .step_edits import mark_edited_steps
 from .steps.local_runner import describe_job, override_keys
 from .steps.step_input import check_step_input
@@ -278,7 +280,7 @@ class _Registration:
         return [*entries.values()]
 
     def _list_late_views(
-        self, entries: Iterable[CatalogEntry], checked: Mapping[str, CheckedQuery]
+        self, entries: list[CatalogEntry], checked: Mapping[str, CheckedQuery]
     ) -> Iterator[CatalogEntry]:
         for entry in entries:
             if entry.kind != "final":
@@ -286,7 +288,9 @@ class _Registration:
 
             name = entry.name + LATE_SUFFIX
             if (final := checked[entry.name].final) is not None:
-                query = late_view(final, entry.options)
+                gaps = read_stored_sources(self._snapshot).gaps
+                arrival = build_arrival_sql([*self._others, *entries], final.driving.source, gaps)
+                query = late_view(final, entry.options, arrival)
                 reads = analyze_query(query).tables
                 view = replace(entry, name=name, kind="view", query=query, reads=reads, options={})
                 yield view.with_timezone(entry.timezone)

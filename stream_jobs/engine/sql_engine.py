@@ -23,6 +23,7 @@ from lake.snapshots.progress import REFRESH, SLOTS, find_slot
 from .final_tables import FinalTable
 from .self_check import SelfCheck
 from .slow_tables import SlowTables
+from .sources.reader import SourceReader
 
 _log = logging.getLogger("edgewater.worker")
 
@@ -79,6 +80,7 @@ class SqlEngine:
         self._slow_tables = slow_tables
         self._takes_slow = takes_slow
         self._watermark = watermark
+        self._sources = SourceReader(clock)
         self._step_watermark: list[datetime | RetryError | None] = []
         self._tables: dict[str, tuple[CatalogEntry, _Table]] = {}
 
@@ -151,7 +153,7 @@ class SqlEngine:
 
     def _create_table(self, entry: CatalogEntry) -> _Table:
         if entry.kind == "final":
-            return FinalTable(self._context, entry, self._get_watermark)
+            return FinalTable(self._context, entry, self._get_watermark, self._sources)
         return StoredTable(self._context, entry)
 
     def _get_watermark(self, snapshot: InternalSnapshot) -> datetime | None:

@@ -96,14 +96,17 @@ def get_final_s(entry: CatalogEntry) -> float:
     return float(entry.options["final"][-1][1])
 
 
-def late_view(final: FinalPlan, options: Mapping[str, Any]) -> str:
-    """Return the SELECT of `<table>_late`: the rows of the driving stream that no result counts."""
+def late_view(final: FinalPlan, options: Mapping[str, Any], arrival: str = "received_at") -> str:
+    """Return the SELECT of `<table>_late`: the rows of the driving stream that no result counts.
+
+    `arrival` is SQL for the time at which a row counts as received.
+    """
     periods = options["final"]
     window = final.window
-    counts = window.is_on_time(periods[-1][1])
+    counts = window.is_on_time(periods[-1][1], arrival)
     earlier = []
     for (_, final_s), (end, _) in pairwise(periods):
-        earlier.append(f"WHEN {window.of('ts')} < {time_literal(end)} THEN {window.is_on_time(final_s)}")
+        earlier.append(f"WHEN {window.of('ts')} < {time_literal(end)} THEN {window.is_on_time(final_s, arrival)}")
     if earlier:
         counts = f"CASE {' '.join(earlier)} ELSE {counts} END"
 

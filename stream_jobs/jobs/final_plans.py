@@ -58,9 +58,9 @@ class Window:
         window = self._subtract_grace(time, final_s)
         return window if self.length_us else f"time_bucket(INTERVAL '1 second', {window})"
 
-    def is_on_time(self, final_s: float) -> str:
+    def is_on_time(self, final_s: float, arrival: str = "received_at") -> str:
         """Return SQL that is true for a row that was received less than `final_s` after the end of its window."""
-        return f"{self._subtract_grace('received_at', final_s)} <= {self.of('ts')}"
+        return f"{self._subtract_grace(arrival, final_s)} <= {self.of('ts')}"
 
     def _subtract_grace(self, time: str, final_s: float) -> str:
         return self.of(f"{time} - to_microseconds({round(final_s * 1e6)})")

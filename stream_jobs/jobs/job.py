@@ -34,6 +34,7 @@ from lake.snapshots.wide_view import WIDE
 from lake.stores.paths import check_table_name
 from lake.tables.own_tables import OWN_TABLES
 from lake.tables.row_conversion import decode_dictionaries
+from stream_jobs.source_marks import are_marks
 
 from .append_buffer import AppendBuffer, Rows, SchemaCheck
 from .arrow_columns import PROVENANCE, StreamColumns, check_stream_columns
@@ -432,7 +433,7 @@ def _build_passthrough_step(stream: str) -> Step:
     table = stream.lower()
 
     def pass_through(rows: Rows) -> Rows:
-        if table in _RESERVED_NAMES:
+        if table in _RESERVED_NAMES and not are_marks(stream, rows):
             raise RejectError(f"stream {stream} would go to table {table}, which is Edgewater's own; rename the stream")
         return rows
 

@@ -210,6 +210,7 @@ _shtab_edgewater_jobs_commands() {
     delete:'remove a job'"'"'s definitions and state, and release its hold on the log'
     list:'list the tables of all jobs, with their refresh, lag and errors'
     new:'write a commented job file and its test'
+    release:'stop waiting for a Kafka mapping that is gone'
     rename:'give a job a new name, under which it keeps its tables, state and position'
     rerun:'backfill: reprocess past rows with a changed job'
     run:'run a job alongside the default job'
@@ -1534,6 +1535,17 @@ _shtab_edgewater_jobs_new_options=(
 # guard to ensure default positional specs are added only once per session
 _shtab_edgewater_jobs_new_defaults_added=0
 
+_shtab_edgewater_jobs_release_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--debug[show tracebacks and debug logging]"
+  "--dir[the lake, or the directory of \`edgewater up\` that has it, or s3\:\/\/bucket\/prefix\; default\: the lake of a running \`up\`, else \[worker\] lake, else edgewater-data]:dir:_files -/"
+  "--site[its \`site\` in \[mapping\], if it has one]:site:"
+  ":the mapping\'s name, as \`edgewater status\` gives it:( )"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_edgewater_jobs_release_defaults_added=0
+
 _shtab_edgewater_jobs_rename_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--debug[show tracebacks and debug logging]"
@@ -2815,6 +2827,7 @@ _shtab_edgewater_jobs() {
         delete) _arguments -C -s $_shtab_edgewater_jobs_delete_options ;;
         list) _arguments -C -s $_shtab_edgewater_jobs_list_options ;;
         new) _arguments -C -s $_shtab_edgewater_jobs_new_options ;;
+        release) _arguments -C -s $_shtab_edgewater_jobs_release_options ;;
         rename) _arguments -C -s $_shtab_edgewater_jobs_rename_options ;;
         rerun) _arguments -C -s $_shtab_edgewater_jobs_rerun_options ;;
         run) _arguments -C -s $_shtab_edgewater_jobs_run_options ;;

@@ -40,6 +40,7 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.snapshots.progress import SLOTS, Progress, list_step_positions
 from lake.tables.schema import JOB_MEMORY
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Span, clip_region, merge_spans
+from stream_jobs.engine.sources.reader import SourceReader
 from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
 from stream_jobs.jobs.state_store import TOMBSTONE
 
@@ -330,9 +331,10 @@ class Rerun:
         uncommitted = source.slicer.find_affected(lambda table: find_uncommitted_region(snapshot, table))
         progress = replace(share.progress, provisional=merge_spans((*share.progress.provisional, *uncommitted)))
         horizons = list_horizons(source.plan, read_retentions(snapshot.progress, source.plan.tables), now_us)
+        watermark_us = SourceReader(self._clock).limit(snapshot, [step.input], now_us).time_us
 
         while keys := {key: history for key, history in share.histories.items() if history.resume is not None}:
-            part = feeder.feed(source, keys, Timing(progress.horizon, horizons, now_us, watermark_us=now_us))
+            part = feeder.feed(source, keys, Timing(progress.horizon, horizons, now_us, watermark_us))
             if warning := part.warning or feeder.encode_live_states(source, keys, progress.horizon):
                 raise RejectError(warning)
 

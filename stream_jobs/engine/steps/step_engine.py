@@ -26,6 +26,7 @@ from lake.refresh.stored_tables import ERROR_CHARACTERS_MAX
 from lake.snapshots.catalog import find_reader_kinds
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.snapshots.progress import REFRESH, SLOTS, Progress, list_step_positions
+from stream_jobs.engine.sources.reader import SourceReader
 from stream_jobs.engine.sql_engine import DEFAULT_LIMITS
 from stream_jobs.jobs.error_log import ErrorLog, StepError, ThrottledErrorLog
 from stream_jobs.jobs.failing_steps import FailingSteps
@@ -81,6 +82,9 @@ class StepEngine:
         self._reruns = EditReruns(lake, clock, runner, journal_dir)
         self._reads = get_shared_reads(lake)
         self._watermark_us: int | None = None
+        self._sources = SourceReader(clock)
+        self._waits: dict[StepDescription, FailureEntry] = {}
+        """The steps whose idle calls a Kafka source has held up for long."""
         self._retry_s: dict[StepDescription, float] = {}
         self._deferring: set[str] = set()
         """The ids of the steps that have had uncommitted results."""
@@ -107,6 +111,7 @@ class StepEngine:
         job = self._runner.describe()
         self._shares = {step: shares for step, shares in self._shares.items() if step in job.steps}
         self._inputs = {step: tables for step, tables in self._inputs.items() if step in job.steps}
+        self._waits = {step: wait for step, wait in self._waits.items() if step in job.steps and slots}
         self._lake.publish()  # The process that committed last may have died.
         self._reads.drop_old()
         if not slots:
@@ -174,7 +179,7 @@ class StepEngine:
             "rows_landed": self._results,
             "dead_letters": self._dead_letters,
             "keys": sum([*self._keys.values()]),
-            "failing": [*self._errors.values(), *self._failing.list_entries()],
+            "failing": [*self._errors.values(), *self._waits.values(), *self._failing.list_entries()],
         }
 
     def _is_published(self, snapshot: InternalSnapshot, step: StepDescription) -> bool:
@@ -219,10 +224,8 @@ class StepEngine:
                 StepShare(self._lake, self._clock, self._runner, source, job, slots, self._commit_delay_max_s)
                 for slots in groups
             ]
-        if step.idle_us is not None:
-            self._update_watermark(snapshot)
-
-        reports = [share.run(source, retentions, self._watermark_us) for share in shares]
+        watermark_us = None if step.idle_us is None else self._find_watermark(snapshot, step)
+        reports = [share.run(source, retentions, watermark_us) for share in shares]
         self._shares[step] = shares
         self._reruns.forget(step.id)
         self._keys[step.id] = sum(len(share.histories) for share in shares)
@@ -249,6 +252,20 @@ class StepEngine:
         if self._lake.flush_uncommitted(positions):
             self._lake.publish()
             raise FencedError("an earlier owner has left uncommitted results")
+
+    def _find_watermark(self, snapshot: InternalSnapshot, step: StepDescription) -> int | None:
+        """Return how far time has passed for a step, which waits for the Kafka sources of its input."""
+        self._update_watermark(snapshot)
+        if self._watermark_us is None:
+            return None
+
+        limited = self._sources.limit(snapshot, [step.input], self._watermark_us)
+        if limited.problem:
+            at = self._clock.time_us() / 1e6
+            self._waits[step] = {"step": step.name, "batches": 0, "last_error": limited.problem, "at": at}
+        else:
+            self._waits.pop(step, None)
+        return limited.time_us
 
     def _update_watermark(self, snapshot: InternalSnapshot) -> None:
         try:

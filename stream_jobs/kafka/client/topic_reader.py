@@ -11,7 +11,7 @@ larger). Every call has a timeout.
 
 import contextlib
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import NamedTuple, Protocol
 
 from edgewater.errors import RetryError
@@ -105,6 +105,19 @@ class TopicReader:
         with translating_errors(f"asking for the offsets of {self._topic}/{partition}"):
             first = self._consumer.beginning_offsets([key], timeout_ms=self._timeout_ms)[key]
             return int(first), int(self._consumer.end_offsets([key], timeout_ms=self._timeout_ms)[key])
+
+    def fetch_end_offsets(self, partitions: Collection[int]) -> dict[int, int]:
+        """Return the offset up to which each partition can be read now."""
+        keys = [TopicPartition(self._topic, partition) for partition in partitions]
+        with translating_errors(f"asking for the offsets of {self._topic}"):
+            ends = self._consumer.end_offsets(keys, timeout_ms=self._timeout_ms)
+        return {key.partition: int(ends[key]) for key in keys}
+
+    def get_fetch_positions(self) -> dict[int, int]:
+        """Return the offset at which `read()` continues in each assigned partition."""
+        keys = self._consumer.assignment()
+        with translating_errors(f"reading topic {self._topic}"):
+            return {key.partition: self._consumer.position(key, timeout_ms=self._timeout_ms) or 0 for key in keys}
 
     def assign(self, offsets: Mapping[int, int]) -> None:
         """Read exactly these partitions from now on, each from the given offset."""

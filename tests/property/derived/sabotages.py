@@ -75,7 +75,7 @@ SABOTAGES = {
     # Steps and final tables
     "steps-do-not-rewind": _replace(61, "stream_jobs.engine.steps.history:History.rewind", "self.last >= time or ", ""),
     "finals-count-late-rows": _replace(
-        68, "stream_jobs.engine.final_slicing:FinalSlicer._select_counted", "{window.is_on_time(self._final_s)}", "true"
+        68, "stream_jobs.engine.final_slicing:FinalSlicer._select_counted", "{is_on_time}", "true"
     ),
 }
 

@@ -24,6 +24,7 @@ from typing import Protocol
 
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.shard_tables import ShardTable
+from edgewater.protocol.streams import MARKS
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater.status.ingest import MappingStatus
 from edgewater.system.backoff import Backoff
@@ -283,7 +284,7 @@ class MappingLogWriter(Wakeup):
             epoch = entry.epoch if isinstance(entry, MappedBatch) else None
             self._losses.note_durable(outcome.partition, outcome.offset, epoch)
             self._verifier.note_durable(outcome.partition, outcome.offset)
-        if isinstance(entry, MappedBatch):
+        if isinstance(entry, MappedBatch) and entry.stream != MARKS:
             self._durable_batches += 1
             self._durable_rows += entry.rows
         self._on_done(entry)
