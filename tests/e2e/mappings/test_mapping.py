@@ -14,6 +14,7 @@ from edgewater.protocol.dead_letter_records import decode_dead_letter
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.shard_tables import ShardTable, encode_table
 from edgewater.protocol.sharding import shard_of
+from edgewater.protocol.streams import MARKS
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater.protocol.wire import Kind, decode_columns, encode_marker, parse_message_header
 from stream_jobs.checkpoints.restore import try_decode_header
@@ -88,6 +89,8 @@ def deduplicated(log: EmbeddedLog | Any) -> tuple[Counter[tuple[Any, ...]], list
                     letters.append((letter.topic, letter.payload.decode(errors="backslashreplace")))
                 elif verdict.outcome is Outcome.ACCEPTED and header is not None:
                     sessions.add(header.device)
+                    if header.stream == MARKS:
+                        continue
                     batch = build_batch(header, decode_columns(header, body), 1)
                     types = {column.name: column.type for column in batch.columns}
                     for row in build_arrow_table([batch], types).to_pylist():

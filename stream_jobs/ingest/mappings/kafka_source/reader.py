@@ -47,6 +47,7 @@ from stream_jobs.ingest.mappings.writing.append_queue import EncodedRecord, LogE
 from stream_jobs.ingest.mappings.writing.collector import BatchCollector
 from stream_jobs.ingest.mappings.writing.log_writer import MappingLogWriter
 from stream_jobs.ingest.mappings.writing.mapped_batch import MappedBatch, PendingMessage
+from stream_jobs.ingest.mappings.writing.marks import MarkWriter
 from stream_jobs.kafka.client import OFFSET_METADATA_BYTES_MAX, SourceOffset, TopicReader, TopicRecord
 from stream_jobs.kafka.client.access_check import AccessChecker
 from stream_jobs.kafka.schema_registry import RegistryError
@@ -109,6 +110,8 @@ class KafkaMapping:
         self._source = self.mapping.source or settings.log_connection
         self._numbers = SingleSessionNumbering(lambda: secrets.randbits(32))
         self.log_writer = MappingLogWriter(settings, self._numbers, clock, lambda _entry: None, alarm)
+        self.marks = MarkWriter(settings.site, settings.run_dir, clock, self._append)
+        self.is_removed = False
 
         self._stopping = threading.Event()
         self._stop_at_s = 0.0
@@ -176,6 +179,8 @@ class KafkaMapping:
                         _log.warning("mapping %s: %s", self.mapping.name, error)
                     self.state = "disconnected"
                     self._stopping.wait(backoff.next_s())
+            if self.is_removed and self._numbers.epoch:
+                self.marks.end(self.mapping)
             self._close_session()
         except _UnfinishedError:
             _log.info("mapping %s: stopped with a chunk in flight; the next start will resume it", self.mapping.name)
@@ -218,6 +223,7 @@ class KafkaMapping:
 
                 if self._latest_handler.mapping is not self.mapping:
                     reader = self._switch_handler(reader, self._latest_handler)
+                self.marks.update(self.mapping, reader, () if self.waiting_for else self._positions)
                 if not self._positions:
                     self._stopping.wait(_READ_TIMEOUT_S)
                     continue
@@ -424,6 +430,7 @@ class KafkaMapping:
                 self._commit_plan(reader, partition, records[0].offset, new_plan)
 
             self.unacknowledged = record_count
+            self.marks.note_records(self.mapping)
             self._append([*batches, *dead_letters])
             self.unacknowledged = 0
             self._positions[partition] = end

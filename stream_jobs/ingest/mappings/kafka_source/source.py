@@ -35,7 +35,8 @@ class KafkaSource(MappingSource):
                 reader = self._create_reader(handler)
             self.readers[name] = reader
 
-        for reader in running.values():
+        for name, reader in running.items():
+            reader.is_removed = name not in handlers
             reader.stop()
             self._leaving.append(reader)
 
@@ -90,6 +91,8 @@ class KafkaSource(MappingSource):
         entry["kafka"] = reader.mapping.kafka
         entry["state"] = reader.state
         entry["unacknowledged"] = reader.unacknowledged
+        if reader.marks.lag_records is not None and reader.state != "disconnected":
+            entry["lag_records"] = reader.marks.lag_records
         if problem := reader.registry_problem or reader.unreadable_problem:
             entry["problem"] = problem
         if entry["state"] == "disconnected":
