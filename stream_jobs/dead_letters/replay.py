@@ -8,6 +8,7 @@ A killed mapping may have left two letters for one Kafka record. Replaying eithe
 Limits: a transaction covers at most LETTERS_MAX dead letters and about BYTES_MAX of payloads.
 """
 
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -25,6 +26,7 @@ from lake.tables.minute_view import MINUTES
 from lake.tables.schema import READINGS_1M
 from lake.user_transactions.transaction import Transaction
 from stream_jobs.jobs.append_buffer import concat_chunks
+from stream_jobs.jobs.replayed_rows import date_replayed_rows
 from stream_jobs.worker.rows.dead_letter_rows import DEAD_LETTERS
 
 from .decode import BatchKey, DeadLetterConverter, FindWritten, StoredDeadLetter
@@ -127,9 +129,12 @@ def _commit_chunk(
         outcome, converter, keys = _convert_chunk(lake, transaction, letters, create_converter)
         if keys:  # This comes first, so that it cannot delete the letters that take the place of these.
             transaction.delete(DEAD_LETTERS, f"list_contains(?, {_STABLE_KEY_SQL})", [keys])
+        catalog = unwrap_snapshot(lake.snapshot()).catalog
         for table, parts in converter.appends.tables.items():
             if table != MINUTES or not unwrap_snapshot(lake.snapshot()).minutes_are_view:
-                transaction.append(table, concat_chunks(parts))
+                transaction.append(
+                    table, date_replayed_rows(catalog, table, concat_chunks(parts), time.time_ns() // 1000)
+                )
         if READINGS in converter.appends.tables:
             # The converter has the minutes, except those that an earlier release has counted. Writing the table keeps
             # the transaction from counting them again.
