@@ -64,6 +64,7 @@ class StatusRenderer:
             self._add_exports()
             self._add_alarm_counts()
             self._add_mapping_roles()
+            self._add_kafka_sources()
             self._add_http()
             self._add_processes()
             self._add_throughput()
@@ -174,6 +175,15 @@ class StatusRenderer:
                     rows.append([escape_text(mapping), escape_text(role), escape_text(service["name"])])
         if rows:
             self._add_table(["MAPPING", "ROLE", "SERVICE"], sorted(rows), "lll")
+
+    def _add_kafka_sources(self) -> None:
+        rows = []
+        for source in (source for service in self.document["bridges"] for source in service["kafka_sources"]):
+            lag = source["lag_records"]
+            names = [escape_text(name) for name in (source["mapping"], source["topic"], source["state"])]
+            rows.append([*names, "-" if lag is None else _format_count(lag)])
+        if rows:
+            self._add_table(["KAFKA MAPPING", "TOPIC", "STATE", "LAG"], rows, "lllr")
 
     def _add_http(self) -> None:
         rows = []

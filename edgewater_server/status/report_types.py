@@ -108,6 +108,15 @@ class HttpStats(TypedDict):
     last_refusal: str
 
 
+class KafkaSourceStats(TypedDict):
+    """A mapping of a Kafka topic. `lag_records` counts the unread offsets, and is None while that is unknown."""
+
+    mapping: str
+    topic: str
+    state: str
+    lag_records: int | None
+
+
 class BridgeStats(TypedDict):
     """The counters of a bridge, which moves rows from MQTT to the log."""
 
@@ -121,6 +130,7 @@ class BridgeStats(TypedDict):
     refused: int
     dead_letters: int
     http: list[HttpStats]
+    kafka_sources: list[KafkaSourceStats]
     mapping_roles: dict[str, str]
     """The role of a mapping service for each mapping that it does not run alone: owner, standby or undecided."""
 

@@ -9,7 +9,15 @@ from edgewater.status.ingest import MappingStatus, SourceStatus
 from edgewater.status.jobs import WorkerStatus
 
 from .observation import StackObservation
-from .report_types import BridgeStats, BrokerStats, FunctionStats, HttpStats, PartitionProgress, WorkerStats
+from .report_types import (
+    BridgeStats,
+    BrokerStats,
+    FunctionStats,
+    HttpStats,
+    KafkaSourceStats,
+    PartitionProgress,
+    WorkerStats,
+)
 
 _REST_S_MAX = 2.5
 """A bridge or worker to which nothing happens may keep its status for almost this long."""
@@ -45,8 +53,23 @@ def get_bridge_stats(
         "refused": status.refused,
         "dead_letters": status.dead_letters,
         "http": _list_http_stats(status),
+        "kafka_sources": _list_kafka_sources(status) if now.alive.get(name) else [],
         "mapping_roles": _get_mapping_roles(status),
     }
+
+
+def _list_kafka_sources(status: SourceStatus) -> list[KafkaSourceStats]:
+    entries = status.mappings if isinstance(status, MappingStatus) else ()
+    return [
+        {
+            "mapping": entry["mapping"],
+            "topic": entry["kafka"],
+            "state": entry.get("state", ""),
+            "lag_records": entry.get("lag_records"),
+        }
+        for entry in entries
+        if "kafka" in entry and entry.get("role", "owner") == "owner"
+    ]
 
 
 def _get_mapping_roles(status: SourceStatus) -> dict[str, str]:

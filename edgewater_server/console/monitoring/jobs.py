@@ -35,12 +35,13 @@ class _Failure:
 
 
 def build_jobs_page(poller: StatusPoller, snapshot: InternalSnapshot, tables: Sequence[_Table]) -> dict[str, object]:
-    """Return the workers, the failures of their jobs, the `tables`, and the dead letters."""
+    """Return the workers, their Kafka sources, the failures of their jobs, the `tables`, and the dead letters."""
     report = poller.get_status()
     letters = summarize_dead_letters(snapshot)
 
     failures = [*_find_step_and_table_failures(report, tables, letters)]
     jobs = []
+    sources = []
     if report is not None:
         services = observe_services(poller.directory)
         failures = [*_find_broken_files(report, services), *failures]
@@ -48,7 +49,14 @@ def build_jobs_page(poller: StatusPoller, snapshot: InternalSnapshot, tables: Se
         explained = {failure.job for failure in failures}
         failures += [failure for failure in _find_failing_workers(report, services) if failure.job not in explained]
         jobs = _list_workers(report, {failure.job for failure in failures})
-    return {"jobs": jobs, "failures": [*map(asdict, failures)], "tables": tables, "letters": letters}
+        sources = [source for service in report["bridges"] for source in service["kafka_sources"]]
+    return {
+        "jobs": jobs,
+        "sources": sources,
+        "failures": [*map(asdict, failures)],
+        "tables": tables,
+        "letters": letters,
+    }
 
 
 def _list_workers(report: StatusReport, failing_jobs: set[str]) -> list[dict[str, object]]:

@@ -33,6 +33,7 @@ METRICS = {
     "edgewater_bridge_refused_total": ("counter", "Messages rejected for lack of capacity; devices resend them."),
     "edgewater_bridge_in_flight_bytes": ("gauge", "Size of the messages that are being appended to the log."),
     "edgewater_bridge_brokers": ("gauge", "MQTT brokers of a bridge, by the state of its connection."),
+    "edgewater_source_lag_records": ("gauge", "Records of a Kafka topic that its mapping has not read yet."),
     "edgewater_worker_rows_total": ("counter", "Rows that a job has written to the lake."),
     "edgewater_worker_lag_records": ("gauge", "Records of the log that a job has not committed yet."),
     "edgewater_worker_freshness_seconds": ("summary", "Age of rows when they became queryable, over the last 30 s."),
@@ -158,6 +159,9 @@ def _iter_pipeline_samples(document: StatusReport) -> Iterator[Sample]:
         yield "edgewater_bridge_in_flight_bytes", labels, bridge["in_flight_bytes"]
         for connection in bridge["brokers"]:
             yield "edgewater_bridge_brokers", {**labels, "state": connection["state"]}, 1
+        for source in bridge["kafka_sources"]:
+            source_labels = {**labels, "mapping": source["mapping"], "topic": source["topic"]}
+            yield "edgewater_source_lag_records", source_labels, source["lag_records"]
     for worker in document["workers"]:
         labels = {"part": worker["name"]}
         yield "edgewater_worker_rows_total", labels, worker["rows"]

@@ -699,8 +699,15 @@ declare namespace Api {
     count: number;
     groups: DeadLetterGroup[];
   }
+  interface KafkaSource {
+    mapping: string;
+    topic: string;
+    state: string;
+    lag_records: number | null;
+  }
   interface Jobs {
     jobs: Job[];
+    sources: KafkaSource[];
     failures: JobFailure[];
     tables: JobTable[];
     letters: { sources: DeadLetterSource[]; count: number };

@@ -1,4 +1,4 @@
-// The jobs page: running jobs, their failures, the plan and lag of each table, and dead letters.
+// The jobs page: running jobs, their failures and Kafka sources, the plan and lag of each table, and dead letters.
 
 import { get } from "../shared/api.js";
 import { Command, quoteForShell, StackCommand } from "../shared/commands.js";
@@ -77,6 +77,33 @@ const JOB_COLUMNS = [
   },
   { heading: "State", slot: "bottom-right", cell: describeState },
 ];
+
+/** @type {Column<Api.KafkaSource>[]} */
+const SOURCE_COLUMNS = [
+  { heading: "Topic", slot: "top-left", cell: (source) => safeText(source.topic) },
+  { heading: "Mapping", slot: "bottom-right", cell: (source) => safeText(source.mapping) },
+  {
+    heading: "Status",
+    slot: "bottom-left",
+    cell: ({ state }) => html`<span class=${state === "connected" ? "" : "bad"}>${safeText(state)}</span>`,
+  },
+  {
+    heading: "Lag",
+    slot: "top-right",
+    isNumber: true,
+    cell: ({ lag_records: lag }) => (lag == null ? "unknown" : countOf(lag, "record")),
+  },
+];
+
+/** @param {{ sources: Api.KafkaSource[] }} props */
+function KafkaSources({ sources }) {
+  return html`
+    <section id="sources">
+      <h2>Kafka sources</h2>
+      <${Table} label="Kafka sources" columns=${SOURCE_COLUMNS} rows=${sources} empty="No mapping reads Kafka." />
+    </section>
+  `;
+}
 
 /** @type {Column<Api.JobTable>[]} */
 const TABLE_COLUMNS = [
@@ -245,7 +272,7 @@ function JobsPage() {
       <${ErrorNotice} error=${error} reload=${reload} />
     `;
   }
-  const { jobs, failures, tables, letters } = data;
+  const { jobs, sources, failures, tables, letters } = data;
   const failingJobs = new Set(failures.map(({ job }) => job));
   const notices = [...failures.map(failureNotice), ...tables.flatMap(listTableNotices)];
   return html`
@@ -260,6 +287,7 @@ function JobsPage() {
         <${Command} text="edgewater jobs new energy" />
       </details>
     </section>
+    ${sources.length > 0 && html`<${KafkaSources} sources=${sources} />`}
     <section id="tables">
       <h2>Tables</h2>
       <${Table} label="Tables" columns=${TABLE_COLUMNS} rows=${tables} empty="No job defines a table." />
