@@ -15,6 +15,7 @@ from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.fixed_phrases import format_step_prefix
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.settings.project import SETTINGS_FILE, find_settings_file, has_project_table, read_project_timezone
+from edgewater.settings.toml_file import TomlFile
 from edgewater.system.time_zones import check_timezone
 from edgewater.text.durations import parse_duration_seconds
 from lake.output.output_formats import is_number
@@ -35,6 +36,7 @@ from .jobs.column_converter import ColumnConverter
 from .jobs.error_log import DetailedErrorLog, ErrorLog, StepError
 from .jobs.job import KNOWN_STREAMS, Job, StepFailure, run_steps
 from .jobs.step_inputs import check_step_streams
+from .mapped_columns import list_mapped_columns, read_mappings
 
 FIRST_TS_US = 1_767_225_600_000_000
 """The default timestamp of the first row: 2026-01-01 00:00 UTC."""
@@ -129,13 +131,20 @@ def _describe_failed_batch(failure: StepFailure) -> StepError:
 class _Run:
     """The input of some jobs so far. Batch steps run at once, and everything else when the output is asked for."""
 
-    def __init__(self, jobs: Sequence[Job], loaded: Mapping[str, Any], call_rows_max: int | None = None) -> None:
+    def __init__(
+        self,
+        jobs: Sequence[Job],
+        mapped_streams: Mapping[str, StreamColumns],
+        loaded: Mapping[str, Any],
+        call_rows_max: int | None = None,
+    ) -> None:
         self.needs_lake = any(job.queries or job.stateful_steps for job in jobs)
         self.loaded = dict(loaded)
         self._error_log = DetailedErrorLog()
         self.step_tables = _AppendedTables(self._error_log)
         self.failed_batches: list[DeadLetter] = []
         self._jobs = jobs
+        self._mapped_streams = mapped_streams
         self._call_rows_max = call_rows_max
         self._stream_tables = _AppendedTables(self._error_log)
         self._converter = ColumnConverter()
@@ -171,7 +180,9 @@ class _Run:
             letters = [*self.failed_batches]
             if self.needs_lake:
                 inputs = {**add_minutes(self._stream_tables.rows), **self.loaded, **tables}
-                result = recompute_tables(self._jobs, inputs, self._now, self._call_rows_max, self._error_log)
+                result = recompute_tables(
+                    self._jobs, inputs, self._now, self._call_rows_max, self._error_log, self._mapped_streams
+                )
                 tables.update(result.tables)
                 letters += [DeadLetter(*failure) for failure in result.failures]
             self._output = tables, letters
@@ -209,11 +220,10 @@ def _unpivot(wide: Any) -> dict[str, Any]:
     return {stream: pa.concat_tables(tables).sort_by("order").drop_columns("order") for stream, tables in parts.items()}
 
 
-def _find_project_zone(job: Job | Path | str) -> str:
-    file = find_settings_file()
+def _find_project_file(job: Job | Path | str) -> Path | None:
     if not isinstance(job, Job) and has_project_table(beside := Path(job).parent / SETTINGS_FILE):
-        file = beside
-    return read_project_timezone(file) or "UTC"
+        return beside
+    return find_settings_file()
 
 
 def _load_in_zone(job: Job | Path | str, timezone: str) -> Job:
@@ -231,6 +241,9 @@ class JobKit:
     The kit runs the same steps as a worker and checks their results against the tables' schemas as the lake does.
     Queries, stored steps and `key=` steps are computed by the real engine, in a temporary lake, when `tables` or
     `dead_letters` is read. A final table shows every window as it will be once it has closed.
+
+    The streams whose `columns` the project's mappings declare have those columns and types, and are empty until they
+    are fed. The project is the `edgewater.toml` beside the job's file or in the current folder.
 
     A row that fails becomes a dead letter, and `tables` raises its error. A test that expects failures reads
     `dead_letters` first. Each distinct error is also logged, so pytest shows it if the test fails.
@@ -260,14 +273,16 @@ class JobKit:
     """
 
     def __init__(self, job: Job | Path | str, *others: Job | Path | str, timezone: str | None = None) -> None:
-        timezone = _find_project_zone(job) if timezone is None else check_timezone(timezone)
+        file = _find_project_file(job)
+        timezone = (read_project_timezone(file) or "UTC") if timezone is None else check_timezone(timezone)
+        self._mapped_streams = {} if file is None else list_mapped_columns(read_mappings(TomlFile.read(file)))
         self._jobs = [_load_in_zone(source, timezone) for source in (job, *others)]
         self.job = self._jobs[0]
-        self._run = _Run(self._jobs, {})
+        self._run = _Run(self._jobs, self._mapped_streams, {})
         self._seqs = itertools.count(1)
         self._seen_reasons: set[str] = set()
         if self._run.needs_lake or others:
-            check_jobs(self._jobs)
+            check_jobs(self._jobs, self._mapped_streams)
         check_step_streams(self._jobs)
 
         # An earlier test may have run the same job, and pytest shows only the log of the test that fails.
@@ -382,7 +397,7 @@ class JobKit:
                 )
 
     def _start_run(self, stream: str, parts: Sequence[Any], call_rows_max: int | None = None) -> _Run:
-        run = _Run(self._jobs, self._run.loaded, call_rows_max)
+        run = _Run(self._jobs, self._mapped_streams, self._run.loaded, call_rows_max)
         for part in parts:
             if part.num_rows:
                 run.feed(stream, part)
@@ -395,6 +410,9 @@ class JobKit:
         if not table.num_rows:
             return table
         count = table.num_rows
+        for name in self._mapped_streams.get(stream.lower(), {}).keys() - {*table.column_names}:
+            if self._find_declaration(stream) is None:
+                table = table.append_column(name, pa.nulls(count))  # A mapping sends NULL for a missing field.
         types = self._get_column_types(stream, table)
         stream_columns = {name: _cast_column(stream, name, table[name], kind) for name, kind in types.items()}
         defaults: dict[str, Callable[[], list[Any]]] = {
@@ -424,9 +442,11 @@ class JobKit:
         names = [name for name in table.column_names if name not in PROVENANCE]
         declared = self._find_declaration(stream)
         if declared is None:
+            mapped = {name: get_arrow_type(kind) for name, kind in self._mapped_streams.get(stream.lower(), {}).items()}
             # A device does not send a column that has only None, so such a column must not decide a type.
             sent = [name for name in names if not pa.types.is_null(table[name].type)]
-            return {name: _infer_wire_type(stream, name, table[name].type) for name in sent}
+            others = [name for name in sent if name not in mapped]
+            return mapped | {name: _infer_wire_type(stream, name, table[name].type) for name in others}
 
         has_unknown = not {*names} <= {*declared, "ts"}
         lacks_builtin = stream in KNOWN_STREAMS and not {*declared} <= {*names, "ts"}
@@ -441,7 +461,7 @@ class JobKit:
             return convert_rows(rows, naive_is_utc=True)
         rows = convert_to_records(rows)
         names = list(dict.fromkeys(name for row in rows for name in row))
-        declared = self._find_declaration(stream) or {}
+        declared = self._find_declaration(stream) or self._mapped_streams.get(stream.lower(), {})
         types = {name: get_arrow_type(kind) for name, kind in declared.items()} | _PROVENANCE_TYPES
         arrays = {}
         for name in names:

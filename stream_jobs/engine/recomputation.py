@@ -16,10 +16,12 @@ from edgewater.system.clock import ManualClock
 from lake.commits import Commits, open_commits
 from lake.derived.planner import list_views
 from lake.derived.sources import describe_source
+from lake.refresh.placeholders import create_placeholders
 from lake.refresh.stored_tables import INTERVAL_S
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_identifier
-from stream_jobs.jobs.declared_streams import create_declared_inputs
+from stream_jobs.jobs.arrow_columns import StreamColumns
+from stream_jobs.jobs.declared_streams import build_stream_schema, create_declared_inputs
 from stream_jobs.jobs.error_log import ErrorLog
 from stream_jobs.jobs.job import Job
 
@@ -43,9 +45,9 @@ class Recomputation:
     failures: list[tuple[str, str, pa.Table]] = field(default_factory=list)
 
 
-def check_jobs(jobs: Sequence[Job]) -> None:
+def check_jobs(jobs: Sequence[Job], mapped_streams: Mapping[str, StreamColumns] | None = None) -> None:
     """Raise StopError if an empty lake would refuse one of the jobs, or if one of their final tables cannot work."""
-    with _create_lake(jobs, {}) as lake:
+    with _create_lake(jobs, {}, mapped_streams or {}) as lake:
         for reason in find_impossible_finals(lake.snapshot()).values():
             raise StopError(reason)
 
@@ -56,18 +58,19 @@ def recompute_tables(
     now: datetime,
     call_rows_max: int | None = None,
     error_log: ErrorLog | None = None,
+    mapped_streams: Mapping[str, StreamColumns] | None = None,
 ) -> Recomputation:
     """Return what the jobs derive from the tables `inputs`. Tables that wait for a missing input are left out.
 
     `now` is the watermark of stateful steps. Final tables get all their windows. `call_rows_max` limits the rows that
-    a stored step gets in one call.
+    a stored step gets in one call. The `mapped_streams` are empty unless they are in `inputs`.
 
     Raises:
         StopError: A job is refused.
         RejectError: A query fails, or a step cannot run.
     """
     result = Recomputation()
-    with _create_lake(jobs, inputs) as lake:
+    with _create_lake(jobs, inputs, mapped_streams or {}) as lake:
         clock = ManualClock(datetime_to_us(now))
         runners = [LocalRunner(job, call_rows_max=call_rows_max) for job in jobs if job.stateful_steps]
         engines = [StepEngine(lake, clock, runner, lambda _: now, error_log=error_log) for runner in runners]
@@ -95,12 +98,15 @@ def recompute_tables(
 
 
 @contextmanager
-def _create_lake(jobs: Sequence[Job], tables: Mapping[str, pa.Table]) -> Iterator[Commits]:
+def _create_lake(
+    jobs: Sequence[Job], tables: Mapping[str, pa.Table], mapped_streams: Mapping[str, StreamColumns]
+) -> Iterator[Commits]:
     # Windows cannot delete a file that a cached query still has open.
     temporary = tempfile.TemporaryDirectory(prefix="edgewater-kit-", ignore_cleanup_errors=True)
     with temporary as folder, open_commits(folder, create=True) as lake:
         if tables:
             lake.write(tables)
+        create_placeholders(lake, {name: build_stream_schema(columns) for name, columns in mapped_streams.items()})
         for job in jobs:
             register_job(lake, job, warns=False)  # The rows of its batch steps are the job's own.
             create_declared_inputs(lake, job)

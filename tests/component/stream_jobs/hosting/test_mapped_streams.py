@@ -11,6 +11,7 @@ from lake.names.checker import check_names
 from lake.names.references import Kind, Reference
 from lake.refresh.placeholders import is_placeholder
 from stream_jobs.engine.registration import register_job
+from stream_jobs.engine.sources.reader import read_stored_sources
 from stream_jobs.engine.sql_engine import SqlEngine
 from stream_jobs.hosting.mapped_streams import MappedStreamWatch
 from stream_jobs.jobs.declared_streams import build_stream_schema
@@ -122,3 +123,40 @@ def test_stream_that_a_job_declares_is_empty_until_it_is_fed():
 
     kit.feed("visits", [{"reason": "repair"}])
     assert kit.tables["unattended"].num_rows == 0
+
+
+SHOP = """
+[project]
+[[mappings]]
+name = "payments"
+kafka = "payments"
+stream = "payments"
+columns = { amount = "float64", method = "string" }
+"""
+
+
+def test_watch_registers_the_kafka_mappings_and_ends_those_that_are_removed(lake, tmp_path):
+    file = tmp_path / "edgewater.toml"
+    file.write_text(f'[mapping]\nsite = "north"\n{SHOP}')
+    MappedStreamWatch(lake, file).check()
+    [source] = read_stored_sources(lake.snapshot()).sources
+    assert (source.site, source.mapping, source.stream, source.is_ended) == ("north", "payments", "payments", False)
+
+    file.write_text("")
+    MappedStreamWatch(lake, file).check()
+    assert [source.is_ended for source in read_stored_sources(lake.snapshot()).sources] == [True]
+
+
+def test_kit_has_the_streams_and_columns_that_the_mappings_declare(tmp_path, monkeypatch):
+    (tmp_path / "edgewater.toml").write_text(SHOP)
+    monkeypatch.chdir(tmp_path)
+    job = Job("shop")
+    join = "LEFT JOIN payments p ON p.device = o.device AND p.ts BETWEEN o.ts AND o.ts + INTERVAL '15 min'"
+    job.sql("paid", f"SELECT o.ts, p.amount, p.method FROM orders o {join}", final="15 min")
+    kit = JobKit(job)
+    kit.feed("orders", [{"total": 5.0}])
+    assert kit.tables["paid"].select(["amount", "method"]).to_pylist() == [{"amount": None, "method": None}]
+
+    kit.feed("payments", [{"amount": 5}])
+    assert kit.tables["paid"].select(["amount", "method"]).to_pylist() == [{"amount": 5.0, "method": None}]
+    assert kit.tables["paid"]["amount"].type == pa.float64()
