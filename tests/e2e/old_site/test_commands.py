@@ -49,7 +49,7 @@ WRITING = {
     "devices": "set import replace remove correct-readings delete-readings erase",
     "functions": "new",
     "imports": "undo",
-    "jobs": "new run rerun rename delete",
+    "jobs": "new run rerun rename delete release",
     "kafka": "up down run fetch",
     "lake": "load drop maintain",
     "log": "run",

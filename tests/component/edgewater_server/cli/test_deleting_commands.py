@@ -74,7 +74,7 @@ KEEPING = {
     "devices": "list set show export replace remove support",
     "functions": "new check",
     "imports": "list",
-    "jobs": "new check run list rename",
+    "jobs": "new check run list rename release",
     "kafka": "up down status run fetch",
     "lake": "query tables schema status log show",
     "log": "run",
