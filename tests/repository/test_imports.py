@@ -34,7 +34,7 @@ IMPORTERS_MAX = {
     # The usage of processes; the owner of a port, the audit of running services, and the machine's addresses.
     "psutil": {"stream_jobs": 1, "edgewater_server": 3},
     # Webhooks of alarms.
-    "urllib3": {"edgewater_server": 1},
+    "urllib3": {"edgewater_server": 1, "stream_jobs": 1},
     # The extra `console`: its pages, and its addresses for other programs.
     "starlette": {"edgewater_server": 2},
     "uvicorn": {"edgewater_server": 1, "stream_jobs": 2},
