@@ -9,6 +9,7 @@ ingestion and alarms need, so it is attempted with less first:
 """
 
 import os
+import time
 from dataclasses import replace
 
 from edgewater.limits import MIB
@@ -23,6 +24,8 @@ _SHARES = 4
 """The console, the engine, the worker's maintenance and the alarm service may each run a large query."""
 _RESERVE_BYTES = 64_000_000
 """With less free memory, Linux evicts the services' code, which delays alarms, and soon kills a process."""
+QUICK_S = 0.5
+"""A small query may use the reserve for this long, so that most queries are still answered."""
 _THREAD_BYTES = 128 * MIB
 """Each of DuckDB's threads needs about this much to spill a join or a window."""
 
@@ -32,8 +35,12 @@ def is_machine_small() -> bool:
     return read_memory_bytes() < LARGE_MACHINE_BYTES
 
 
-def is_memory_exhausted() -> bool:
-    """Return True if a large query that goes on would take the memory in which the services run."""
+def is_memory_exhausted(limits: QueryLimits) -> bool:
+    """Return True if this attempt, which has started, would take the memory in which the services run by going on."""
+    if limits.size == QuerySize.UNKNOWN:
+        return False
+    if limits.size == QuerySize.SMALL and time.monotonic() - (limits.started_s or 0) < QUICK_S:
+        return False
     return read_free_memory() < _RESERVE_BYTES and not has_free_swap()
 
 

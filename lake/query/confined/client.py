@@ -20,7 +20,7 @@ import pyarrow as pa
 from edgewater.errors import EdgewaterError, RejectError, RetryError
 from edgewater.protocol.decoding_types import prepare_type
 from lake.query.errors import QueryCancelledError, QueryTooLargeError, build_timeout_error
-from lake.query.limits import QueryLimits, QuerySize
+from lake.query.limits import QueryLimits
 from lake.query.memory_budget import is_memory_exhausted
 from lake.query.parameters import encode_parameters
 from lake.query.relations import Relation
@@ -167,7 +167,7 @@ class _Exchange:
 
     def _receive(self) -> tuple[FrameKind, bytearray]:
         def check_limits() -> None:
-            if self._limits.size == QuerySize.LARGE and is_memory_exhausted():
+            if is_memory_exhausted(self._limits):
                 raise RetryError(
                     "the server has too little free memory for this query; choose a shorter range or fewer devices, "
                     "read readings_1h, or give the server more memory"

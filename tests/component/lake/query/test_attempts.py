@@ -256,12 +256,21 @@ def test_small_machine_keeps_one_idle_query_process():
 def test_large_query_from_the_network_is_stopped_before_it_exhausts_the_machine(monkeypatch):
     monkeypatch.setattr(memory_budget, "read_free_memory", lambda: 63_000_000)
     monkeypatch.setattr(memory_budget, "has_free_swap", lambda: False)
+    monkeypatch.setattr(memory_budget, "QUICK_S", 3600)
 
     with pytest.raises(RetryError, match="the server has too little free memory for this query"):
         ask_confined(SPILLING)
 
     assert list_query_processes() == [], "its memory is free again"
     assert ask_confined(SMALL)[0]["n"] == 42
+
+
+def test_slow_query_that_needs_little_memory_is_stopped_too_when_there_is_none(monkeypatch):
+    monkeypatch.setattr(memory_budget, "read_free_memory", lambda: 63_000_000)
+    monkeypatch.setattr(memory_budget, "has_free_swap", lambda: False)
+
+    with pytest.raises(RetryError, match="the server has too little free memory for this query"):
+        ask_confined("SELECT max(hash(range)) FROM range(1_000_000_000_000)")
 
 
 @pytest.mark.parametrize(("free_mb", "has_swap"), [(65, False), (1, True)])
