@@ -9,15 +9,15 @@ if TYPE_CHECKING:
     from stream_jobs.ingest.mappings.definition.rules import Mapping
 
 
-def read_mappings(document: TomlFile) -> list[Mapping]:
-    """Return the mappings of a settings file. Raise SettingsError if one is invalid."""
+def read_mappings(document: TomlFile, service: str = "") -> list[Mapping]:
+    """Return the mappings of a settings file, as `parse_document()` does. Raise SettingsError if one is invalid."""
     if not document.tables.get("mappings"):
         return []
     from stream_jobs.ingest.mappings.definition.config import (
         parse_document,  # Other projects need not load the presets.
     )
 
-    return [*parse_document(document)]
+    return [*parse_document(document, service=service)]
 
 
 def list_mapped_columns(mappings: Iterable[Mapping]) -> dict[str, dict[str, str]]:

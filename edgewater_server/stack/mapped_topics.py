@@ -45,7 +45,7 @@ class MappedTopics:
 
         default_urls = configuration.get_value("mapping", "mqtt") or own_url
         topics = {}
-        for mapping in parse_document(replace(TomlFile.read(copy), path=self._file)):
+        for mapping in parse_document(replace(TomlFile.read(copy), path=self._file), service="mapping"):
             if mapping.uses_mqtt:
                 urls = parse_broker_urls(mapping.mqtt or default_urls)
                 topics[mapping.name] = mapping.topics if any(is_same_broker(url, own_url) for url in urls) else ()

@@ -16,7 +16,7 @@ from edgewater_server.stack_files.configuration import ALARM_SETTINGS, ALARM_TAB
 
 from .kept_versions import SETTINGS
 from .programs import Programs
-from .watched_files import Version, WatchedFile, parse_tables, read_file, write_copies
+from .watched_files import Version, WatchedFile, list_schemas, parse_tables, read_file, write_copies
 
 _RELOADED_TABLES = {"alarms": ALARM_SETTINGS, "gateway": ("calls",), "mapping": ("mappings",)}
 """The tables of a settings file that a running service reloads, by service."""
@@ -26,7 +26,7 @@ _STARTING_TABLES = {"alarms": ALARM_TABLES, "mapping": ("mappings",)}
 
 
 class SettingsFile(WatchedFile):
-    """The settings file, together with the Python files of its alarm receivers and the modules that they import.
+    """The settings file, together with its mappings' schemas, its receivers' Python files and the modules of those.
 
     The alarms service, the gateway and the mapping service reload their rules. All other settings stay as they were
     when `up` started: the services must agree on them, and a check cannot tell whether they work.
@@ -71,7 +71,7 @@ class SettingsFile(WatchedFile):
     def add_programs(self, version: Version) -> Version:
         """Return `version`, which must be the one that this process reads, with the programs that it lists."""
         listed = Version({}) if self._programs is None else self._programs.read_list()
-        return replace(listed, files=version.files, modules=version.modules)
+        return replace(listed, files=version.files, modules=version.modules, error=listed.error or version.error)
 
     @property
     def may_change_retention(self) -> bool:
@@ -187,19 +187,28 @@ class SettingsFile(WatchedFile):
 
 
 def read_settings(path: Path) -> Version:
-    """Return the saved settings with their receivers' files. Raise StopError if the settings cannot be read."""
+    """Return the saved settings with the files that they name. Raise StopError if the settings cannot be read."""
     content = read_file(path)
+    tables = parse_tables(path, content)
     files: dict[Path, bytes | None] = {}
     modules = {}
-    for name in list_receiver_files(parse_tables(path, content)):
+    for name in list_receiver_files(tables):
         files[receiver := path.parent / name] = None
         with contextlib.suppress(StopError):  # The check reports it, with the line that names the file.
             files[receiver] = source = read_file(receiver)
             modules[receiver] = read_local_modules(receiver, source)
 
+    error = ""
+    for schema in list_schemas(path, tables):
+        try:
+            files[schema] = read_file(schema)
+        except StopError as reason:
+            files[schema] = None
+            error = str(reason)  # The check would find an earlier copy, and pass.
+
     # The settings come last, because the services reload when their copy changes.
     files[path] = content
-    return Version(files, modules)
+    return Version(files, modules, error=error)
 
 
 def build_check_command(path: Path, host: str) -> Sequence[str]:

@@ -57,7 +57,7 @@ class Version:
     added: Mapping[Program, Version] = field(default_factory=dict, compare=False)
     """Those of `programs` that do not run yet. Once they run, each is watched by itself."""
     error: str = ""
-    """Why the list of programs is unusable."""
+    """Why the list of programs, or a schema file, is unusable."""
     declares_nothing: bool = False
     """Whether its check has shown that a function or job file loads, but has nothing to run."""
 
@@ -146,6 +146,15 @@ def parse_tables(path: Path, content: bytes | None) -> Mapping[str, Any]:
         return tomllib.loads(decode_edited_file(path, content or b""))
     except ValueError, RecursionError, EdgewaterError:
         return {}  # The check reports the error, with its line.
+
+
+def list_schemas(path: Path, tables: Mapping[str, Any]) -> list[Path]:
+    """Return the schema files that the mappings of the settings at `path` name."""
+    if "mappings" not in tables:
+        return []
+    from stream_jobs.ingest.mappings.definition.mapping_files import list_schema_files  # Few projects need it.
+
+    return list_schema_files(tables, path.parent)
 
 
 def list_functions(supervisor: Supervisor, agents: Sequence[str]) -> list[FunctionEntry]:

@@ -42,7 +42,7 @@ class MappedStreamWatch(PeriodicCheck):
             self._unchanged_at_us = now_us
             return
 
-        mappings = read_mappings(replace(TomlFile.read(copy), path=self._file))
+        mappings = read_mappings(replace(TomlFile.read(copy), path=self._file), service="mapping")
         self._register_sources([mapping for mapping in mappings if mapping.kafka], copy)
         streams = list_mapped_columns(mappings)
         create_placeholders(self._lake, {table: build_stream_schema(columns) for table, columns in streams.items()})

@@ -20,7 +20,8 @@ def build_rebirth_rules(document: TomlFile) -> list[AclRule]:
         return []
     from stream_jobs.ingest.mappings.definition.config import parse_document
 
-    topics = [topic for mapping in parse_document(document) if mapping.rebirth for topic in mapping.topics]
+    mappings = parse_document(document, service="mapping")
+    topics = [topic for mapping in mappings if mapping.rebirth for topic in mapping.topics]
     filters = sorted({command for topic in topics if (command := _make_command_filter(topic))})
     return [AclRule(user, "write", command) for user in MAPPING_SERVICES for command in filters]
 

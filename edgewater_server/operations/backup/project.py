@@ -2,7 +2,7 @@
 
 A backup has the versions that last worked (`kept_versions.py`) as plain files. The secrets that the settings refer to
 are not among them. The files may still contain passwords, so only their owner can read them, also after a restore.
-The mappings' decoders and schemas are taken as they are saved, because that is the version in use.
+The mappings' decoders are taken as they are saved, because that is the version in use.
 
 Guarantees: a restore replaces no file, and writes only inside the project's folder. Each file appears complete, and the
 settings come last, so the next restore finishes what an interrupted one has begun.
@@ -32,7 +32,7 @@ from edgewater_server.stack.kept_versions import SETTINGS, KeptVersions
 from edgewater_server.stack.settings_file import read_settings
 from edgewater_server.stack.watched_files import Program, Version, parse_tables, read_file, read_program
 from edgewater_server.stack_files.manifest import Manifest
-from stream_jobs.ingest.mappings.definition.mapping_files import list_decoder_files, list_schema_files
+from stream_jobs.ingest.mappings.definition.mapping_files import list_decoder_files
 
 PROJECT_FOLDER = "edgewater-project"
 """The folder of a backup that has the project's files."""
@@ -85,13 +85,7 @@ def _collect_versions(directory: Path, warn: Callable[[str], None]) -> dict[Prog
         for path in [*_list_programs(settings.path, versions[settings]), *list_decoder_files(tables, folder)]:
             if path not in kept_paths:
                 add_saved(Program("", path), read_program)
-        for path in list_schema_files(tables, folder):
-            add_saved(Program("", path), _read_schema)
     return versions
-
-
-def _read_schema(path: Path) -> Version:
-    return Version({path: read_file(path)})
 
 
 def _list_programs(path: Path, settings: Version) -> list[Path]:

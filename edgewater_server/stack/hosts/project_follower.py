@@ -19,7 +19,7 @@ from edgewater.system.shared_files.last_good_files import reading_copies
 from edgewater_server.alarms.definition.rule_digests import compute_rule_digests
 from edgewater_server.stack.event_labels import WARNING
 from edgewater_server.stack.stack import Stack
-from edgewater_server.stack.watched_files import Program, Version, parse_tables
+from edgewater_server.stack.watched_files import Program, Version, list_schemas, parse_tables
 from edgewater_server.stack_files.configuration import ALARM_SETTINGS
 from lake.compaction.retention_policy import parse_retention
 from stream_jobs.cluster import digests
@@ -146,7 +146,9 @@ def compute_project_digests(
         digests.RETENTION: [parse_retention(worker.retention), float(worker.log_retention_s), worker.trim_log],
     }
     parts = {part: {SETTINGS: compute_digest(remove_passwords(value))} for part, value in values.items()}
-    parts[digests.ALARMS] |= _digest_files(settings, settings_file)  # These are the files of Python receivers.
+    schemas = [] if settings_file is None else list_schemas(settings_file, tables)
+    receiver_files = {path: content for path, content in settings.files.items() if path not in schemas}
+    parts[digests.ALARMS] |= _digest_files(replace(settings, files=receiver_files), settings_file)
     parts[RULES] = compute_rule_digests(tables, read_project_timezone(settings_file))
     settings_name = "" if settings_file is None else _name_file(settings_file, settings_file)
     return ProjectDigests(jobs, parts, settings_name, is_retention_paused)

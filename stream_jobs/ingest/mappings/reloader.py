@@ -1,6 +1,6 @@
 """Watch the settings file and its schema files, and give the mappings to the running sources when one is saved.
 
-Under `edgewater up`, the last good copy of the file is read (see `edgewater/system/shared_files/last_good_files.py`).
+Under `edgewater up`, their last good copies are read (see `edgewater/system/shared_files/last_good_files.py`).
 
 Guarantees: a version that cannot be loaded or started leaves the last good one running, and is named in the status. A
 new reader of a Kafka topic shows only in its thread whether it can start, so a version is on trial until it has.
@@ -46,7 +46,7 @@ class _Version(NamedTuple):
 
 
 def _read_versions(paths: Iterable[Path]) -> dict[Path, FileVersion]:
-    return {path: file_version(path, with_metadata=True) for path in paths}
+    return {path: file_version(locate(path), with_metadata=True) for path in paths}
 
 
 class MappingReloader:

@@ -96,9 +96,12 @@ def parse_mappings(file: Path, text: str) -> tuple[Mapping, ...]:
 
 
 def parse_document(
-    document: TomlFile, *, allow_empty: bool = False, project_zone: str | None = None
+    document: TomlFile, *, allow_empty: bool = False, project_zone: str | None = None, service: str = ""
 ) -> tuple[Mapping, ...]:
-    """Return the mappings of a settings file. It must have one, unless `allow_empty` is set."""
+    """Return the mappings of a settings file. It must have one, unless `allow_empty` is set.
+
+    If `document` is the last good copy of another `service`, name that, so that its schema files are read too.
+    """
     file = document.path
     tables = document.tables.get("mappings", [])
 
@@ -117,14 +120,14 @@ def parse_document(
     for number, values in enumerate(tables):
         with skip_on_error():
             table = TomlTable(document, values, None, "mappings", number)
-            mapping = _parse_mapping(table, file.parent, project_zone or "UTC")
+            mapping = _parse_mapping(table, file.parent, project_zone or "UTC", service)
             if mapping.name in mappings:
                 table.fail(f"the name {mapping.name} is taken by the mapping at {mappings[mapping.name].place}", "name")
             mappings[mapping.name] = mapping
     return leave_topics_to_others([*mappings.values()])
 
 
-def _parse_mapping(table: TomlTable, folder: Path, project_zone: str) -> Mapping:
+def _parse_mapping(table: TomlTable, folder: Path, project_zone: str, service: str) -> Mapping:
     http_token = parse_http_token(table)
     check_keys(table)
     name = table.values.get("name")
@@ -173,7 +176,7 @@ def _parse_mapping(table: TomlTable, folder: Path, project_zone: str) -> Mapping
 
     added_topics = _choose_added_topics(table, preset)
     key_format = parse_key_format(table, folder)
-    schemas = parse_schemas(table, folder)
+    schemas = parse_schemas(table, folder, service)
     mapping = Mapping(
         name=name,
         topics=(*topics, *added_topics.filters) if added_topics else topics,

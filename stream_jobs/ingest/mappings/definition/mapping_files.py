@@ -19,9 +19,9 @@ def list_decoder_files(tables: Map[str, Any], folder: Path) -> list[Path]:
 
 
 def list_schema_files(tables: Map[str, Any], folder: Path) -> list[Path]:
-    """Like `list_decoder_files()`, for the files that are read with the settings."""
+    """Like `list_decoder_files()`, for the files that are read with the settings. The paths may be relative."""
     names = map(os.path.expanduser, _find_texts(tables, _SCHEMA_KEYS))
-    return [*dict.fromkeys(Path(os.path.abspath(folder / name)) for name in names)]
+    return [*dict.fromkeys(folder / name for name in names)]
 
 
 def _find_texts(tables: Map[str, Any], keys: tuple[str, ...]) -> Iterator[str]:

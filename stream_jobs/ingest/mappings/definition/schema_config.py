@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 
 from edgewater.settings.secret_references import SECRET_PREFIXES
 from edgewater.settings.toml_table import TomlTable
+from edgewater.system.shared_files.last_good_files import locate
 from stream_jobs.ingest.mappings.decoders.names import is_decoder, resolve_decoder
 from stream_jobs.ingest.mappings.formats.encodings import SCHEMA_FORMATS, SERIALIZER_FORMATS, Encoding, SchemaSource
 from stream_jobs.ingest.mappings.formats.parsers import PARSERS
@@ -40,13 +41,14 @@ def parse_key_format(table: TomlTable, folder: Path) -> str:
     return name
 
 
-def parse_schemas(table: TomlTable, folder: Path) -> Schemas:
+def parse_schemas(table: TomlTable, folder: Path, service: str) -> Schemas:
+    """Under `edgewater up`, a file is read from the last good copy of this service, or else of `service`."""
     registry = _parse_registry(table, folder)
-    return Schemas(_parse_source(table, "", registry, folder), _parse_source(table, "key_", registry, folder))
+    return Schemas(*(_parse_source(table, prefix, registry, folder, service) for prefix in ("", "key_")))
 
 
 def _parse_source(
-    table: TomlTable, prefix: str, registry: RegistrySettings | None, folder: Path
+    table: TomlTable, prefix: str, registry: RegistrySettings | None, folder: Path, service: str
 ) -> SchemaSource | None:
     format_key, schema_key, message_key = (f"{prefix}{key}" for key in ("format", "schema", "message"))
     name = table.text(format_key)
@@ -66,7 +68,8 @@ def _parse_source(
 
     path = (folder / Path(table.text(schema_key)).expanduser()).absolute()
     try:
-        source = SchemaSource(path=str(path), content=path.read_bytes(), message=table.text(message_key))
+        content = locate(path, service).read_bytes()
+        source = SchemaSource(path=str(path), content=content, message=table.text(message_key))
         Encoding(name, source)
     except OSError as error:
         table.fail(f"{schema_key} {path} cannot be read: {error.strerror}", schema_key)

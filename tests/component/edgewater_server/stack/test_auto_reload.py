@@ -33,7 +33,8 @@ from edgewater_server.stack.kept_versions import KeptVersions
 from edgewater_server.stack.settings_file import SettingsFile
 from edgewater_server.stack.stack import Stack
 from edgewater_server.stack.watched_files import FunctionFile, JobFile, WatchedFile
-from stream_jobs.ingest.mappings.definition.config import load_mappings
+from stream_jobs.ingest.mappings.definition.config import load_mappings, parse_document
+from stream_jobs.ingest.mappings.reloader import MappingReloader
 from stream_jobs.jobs.loader import load_job
 from tests.support.data.statuses import make_function_entry
 from tests.support.faults.failing_files import watch_files
@@ -469,6 +470,23 @@ def test_broken_receiver_or_settings_never_reach_the_alarms_process(world: World
     world.wait("plant.toml:1: this is not TOML")
     world.become("alarms")
     assert AlarmConfig(path).receivers["mine"].function([]) == 1
+
+
+def test_broken_or_deleted_schema_never_reaches_a_restarted_mapping_service(world: World) -> None:
+    schema = world.folder / "level.avsc"
+    schema.write_text('"long"')
+    path = world.watch("plant.toml", MAPPING.format("m") + 'format = "avro"\nschema = "level.avsc"', checked=True)
+    schema.write_text('"double"')
+    world.wait("reloading it")
+    schema.write_text("{")
+    world.wait("it is no Avro schema")
+    schema.unlink()
+    world.wait("level.avsc does not exist")
+
+    world.become("mapping")
+    assert MappingReloader(path).mappings[0].schema.content == b'"double"'
+    world.become("job")
+    assert parse_document(TomlFile.read(path), service="mapping")[0].schema.content == b'"double"'
 
 
 @pytest.mark.parametrize(
