@@ -33,7 +33,7 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Header, Kind, encode_batch, parse_message_header
 from lake.devices.tombstones import Tombstones
 from lake.tables.aggregate import add_minutes
-from stream_jobs.ingest.mappings.decoding.decode import DecodedItem
+from stream_jobs.ingest.mappings.decoding.decode import DecodedItem, MessageDecoder
 from stream_jobs.ingest.mappings.decoding.device_owners import DeviceOwners
 from stream_jobs.ingest.mappings.definition.rules import READINGS_TEXT, Mapping
 from stream_jobs.ingest.mappings.enrolled_devices import Enrollment
@@ -140,6 +140,7 @@ class DeadLetterConverter:
         self._positions = positions
         self._enrollment = enrollment
         self._owners = owners
+        self._decoders: dict[str, MessageDecoder] = {}
         self._column_converter = ColumnConverter()
         self._written: set[BatchKey] = set()
         self._isolated_steps: dict[tuple[str, str], Job | None] = {}
@@ -322,6 +323,7 @@ class DeadLetterConverter:
             enrollment=self._enrollment,
             owners=self._owners,
             origin=letter.origin,
+            earlier_decoders=self._decoders,
         )
         remaining = [
             RejectedRecord(record, reason, None, topic=letter.topic, payload=payload, origin=letter.origin)

@@ -1,4 +1,4 @@
-"""Decode the dead letter of a third-party message with its current mapping. No I/O.
+"""Decode the dead letter of a third-party message with its current mapping.
 
 Guarantees: each value of a letter is in the items or in a remaining letter. A whole message is treated as if it had
 just arrived, so what still cannot be stored remains as letters of its own. A letter for a part of a message gives all
@@ -50,8 +50,12 @@ def decode_letter(
     enrollment: Enrollment | None,
     owners: DeviceOwners | None = None,
     origin: RecordOrigin | None = None,
+    earlier_decoders: dict[str, MessageDecoder] | None = None,
 ) -> DecodedLetter:
-    """Raise RejectError if the letter's mapping is unavailable, or the letter must stay as it is."""
+    """Raise RejectError if the letter's mapping is unavailable, or the letter must stay as it is.
+
+    Calls that share `earlier_decoders` fetch and parse each schema once.
+    """
     rejection = parse_mapping_reason(reason)
     if rejection is None:
         raise RejectError("a bridge rejected it when it arrived over MQTT; an agent keeps its unacknowledged batches")
@@ -72,9 +76,14 @@ def decode_letter(
     if enrollment is None and (devices or rejection.is_refused):
         raise RejectError("its sender must be checked against the enrolled devices; name the folder of `up` with --dir")
 
-    decoder = MessageDecoder(mapping, payload_bytes_max, paths, owners=owners)
+    decoders = {} if earlier_decoders is None else earlier_decoders
+    decoder = MessageDecoder(mapping, payload_bytes_max, paths, owners=owners, schemas_from=decoders.get(mapping.name))
+    decoders[mapping.name] = decoder
+    is_tombstone = origin is not None and bool(origin.key) and not payload and mapping.stores_tombstones
     try:
-        items, remaining = _decode_message(decoder, topic, payload, received_us, rejection.precision)
+        items, remaining = _decode_message(
+            decoder, topic, None if is_tombstone else payload, received_us, rejection.precision
+        )
     except DecodeError as error:
         raise RejectError(f"mapping {mapping.name}: {error}") from None
 
@@ -92,7 +101,7 @@ def decode_letter(
         raise RejectError(f"mapping {mapping.name} now produces no rows for it")
     if paths is not None and (count := sum(item.count_values() for item in items)) < len(paths):
         raise RejectError(f"mapping {mapping.name} now stores only {count} of its {len(paths)} values")
-    if mapping.expects_times and any(item.time_received for item in items):
+    if mapping.expects_times and not is_tombstone and any(item.time_received for item in items):
         # The letter can wait until the mapping reads the true time.
         raise RejectError(
             f"mapping {mapping.name}: the field that `time` names is missing or cannot be read; correct `time` or set "
@@ -111,8 +120,12 @@ def _restore_topic(mapping: Mapping, topic: str, origin: RecordOrigin | None) ->
 
 
 def _decode_message(
-    decoder: MessageDecoder, topic: str, payload: bytes, received_us: int, precision: str
+    decoder: MessageDecoder, topic: str, payload: bytes | None, received_us: int, precision: str
 ) -> tuple[list[DecodedItem], list[RemainingLetter]]:
+    if payload is None:
+        tombstone = decoder.decode_tombstone(topic, received_us)
+        return [] if tombstone is None else [tombstone], []
+
     prefix = format_mapping_prefix(decoder.mapping.name)
     remaining = []
     incomplete: Sequence[tuple[bytes, DecodedItem, str]] = ()

@@ -120,10 +120,12 @@ class MessageDecoder:
         *,
         owners: DeviceOwners | None = None,
         route_type: type[TopicRoute] = TopicRoute,
+        schemas_from: MessageDecoder | None = None,
     ) -> None:
         """`only_paths` restricts the result to values that were once left out, as `DecodedItem.left_out_paths`.
 
-        Without `owners`, no device's name is taken yet.
+        Without `owners`, no device's name is taken yet. `schemas_from` is a decoder of the same mapping, whose fetched
+        and parsed schemas this one shares.
         """
         self.mapping = mapping
         self.device_names = DeviceNames(uses_digests=mapping.device_digests)
@@ -133,8 +135,12 @@ class MessageDecoder:
         self._skips_unmatched = mapping.skip_unmatched or only_paths is not None
         self._route_type = route_type
         self._has_key_column = mapping.has_key_column
-        self.encoding = Encoding(mapping.format, mapping.schema, mapping.payload_decoder)
-        self.record_keys = RecordKeys(mapping)
+        if schemas_from is None:
+            self.encoding: Encoding = Encoding(mapping.format, mapping.schema, mapping.payload_decoder)
+            self.record_keys: RecordKeys = RecordKeys(mapping)
+        else:
+            self.encoding = schemas_from.encoding
+            self.record_keys = schemas_from.record_keys
         self.skips_json_header = bool(mapping.kafka) and mapping.format in JSON_FORMATS
         self._keys = {id(rule): FieldKeys.create(rule) for rule in mapping.rules}
         self.sparkplug = SparkplugNodes(payload_bytes_max) if mapping.format == "sparkplug" else None

@@ -6,8 +6,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pyarrow as pa
 import pytest
+from confluent_kafka.serialization import MessageField
 
 import lake
 from edgewater.cli import main as cli
@@ -33,9 +35,13 @@ from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
+from tests.support.data.decoders import FORMAT, pack, write_decoder
+from tests.support.data.kafka_runs import Run, Topic
 from tests.support.data.keyed_steps import catch_up, start_steps
 from tests.support.data.mapped_rows import make_decoder
+from tests.support.data.serializers import create_avro_writer, create_protobuf_writer, record_schema
 from tests.support.fakes.worker_fakes import ALL_MINE, COUNTING_JOB, NOW_US, epoch, readings_message, records_of
+from tests.support.services.schema_registry import FakeRegistry
 
 _JOB = """
 import pyarrow.compute as pc
@@ -273,6 +279,49 @@ def test_twin_letters_of_a_kafka_record_are_stored_once_with_its_key_and_time(wo
     assert world.replay("--all", "--config", config) == 0
     rows = [(row["id"], row["cents"], round(row["ts"].timestamp() * 1e6)) for row in world.rows("orders")]
     assert rows == [(key.decode(), 5, at_us)] * 2
+
+
+@pytest.mark.parametrize("payload_format", ["avro", "protobuf", "decoder"])
+def test_binary_records_and_a_tombstone_are_replayed_with_their_keys_and_few_requests(
+    world: World, payload_format: str
+) -> None:
+    with FakeRegistry() as registry:
+        write_key = create_avro_writer(registry.url, record_schema("Key", id="long"), part=MessageField.KEY)
+        format_line = f'format = "{payload_format}"\n'
+        field = "cents"
+        if payload_format == "avro":
+            value = create_avro_writer(registry.url, record_schema("Money", cents="long"))({"cents": 5})
+        elif payload_format == "protobuf":
+            value = create_protobuf_writer(registry.url, "shop.Money")({"cents": 5})
+        else:
+            write_decoder(world.folder)
+            value, format_line, field = pack(5), FORMAT, "power"
+        columns = (
+            'stream = "orders"\n[mappings.columns]\nid = { type = "int64", key = true }\n'
+            f'cents = {{ type = "int64", field = "{field}" }}\n'
+        )
+        records = [(write_key({"id": number}), value) for number in (46, 200, 70001)] + [(write_key({"id": 46}), None)]
+        world.land(
+            records_of(0, [*map(msgspec.msgpack.encode, Run(columns).read(Topic(*records)).letters)]), default_job
+        )
+        assert world.letters() == 4
+
+        config = world.folder / "edgewater.toml"
+        config.write_text(
+            f'[[mappings]]\nname = "m"\nkafka = "shop"\n{format_line}key_format = "avro"\n'
+            f'schema_registry = "{registry.url}"\n{columns.replace("true", '"id"')}'
+        )
+        registry.failure = (503, b"busy")
+        assert world.replay("--all", "--config", config) != 0
+        assert world.letters() == 4
+
+        registry.failure = None
+        registry.requests.clear()
+        assert world.replay("--all", "--config", config) == 0
+        assert len(registry.requests) == len({*registry.requests})
+
+    rows = sorted(world.rows("orders"), key=lambda row: (row["id"], row["ts"]))
+    assert [(row["id"], row["cents"]) for row in rows] == [(46, 5), (46, None), (200, 5), (70001, 5)]
 
 
 def test_line_of_an_http_request_is_replayed_with_its_precision(world: World) -> None:
