@@ -31,6 +31,9 @@ class Topic:
     def offset_range(self, partition):
         return self.records[0].offset, self.records[-1].offset + 1
 
+    def fetch_end_offsets(self, partitions):
+        return {partition: self.offset_range(partition)[1] for partition in partitions}
+
     def committed(self, partition):
         return self.position
 
@@ -69,7 +72,7 @@ class Run(KafkaMapping):
 
     def read(self, topic, count=None):
         """Continue at the committed offset, and leave the last chunk's plan committed, as a kill does."""
-        position = self._recover_position(topic, 0)
+        position = self._positions[0] = self._recover_position(topic, 0)
         self._process_records(topic, 0, [record for record in topic.records if record.offset >= position][:count])
         return self
 

@@ -381,10 +381,12 @@ class KafkaMapping:
         self, reader: TopicReader, partition: int, records: Sequence[TopicRecord], plan: ChunkPlan | None = None
     ) -> None:
         """Append the rows of these records, chunk by chunk. `plan` is an earlier process's plan for them."""
-        with self._await_decoders(records).apply():
+        with self._await_decoders(reader, records, is_recovering=plan is not None).apply():
             self._process_chunks(reader, partition, records, plan)
 
-    def _await_decoders(self, records: Sequence[TopicRecord]) -> DecoderBatch:
+    def _await_decoders(
+        self, reader: TopicReader, records: Sequence[TopicRecord], *, is_recovering: bool
+    ) -> DecoderBatch:
         """Return the results of the user's decoders for these records. Wait while one is missing, or a schema."""
         backoff = Backoff(*_RETRY_S)
         while True:
@@ -396,7 +398,11 @@ class KafkaMapping:
                 return batch
 
             self.state = "connected"  # The outage must not hold up the start or a reload.
+            if not is_recovering:  # Some partitions would have no position yet.
+                self.marks.measure_lag(reader, self._positions)
             if self._stopping.wait(backoff.next_s()):
+                if self.is_removed:
+                    self.marks.end(self.mapping)
                 raise _UnfinishedError
             # An edit may be the correction. A new name must wait for `_switch_handler()`, which moves the offsets.
             self._handler = self._latest_handler
@@ -475,9 +481,8 @@ class KafkaMapping:
                 self._settings.payload_bytes_max,
                 owners=handler.owner_file.owners,
                 route_type=EarlierTopicRoute if is_before_0_10 else TopicRoute,
+                schemas_from=decoder,
             )
-            handler.decoder.encoding = decoder.encoding  # These have the chunk's schemas.
-            handler.decoder.record_keys = decoder.record_keys
             try:
                 record_count, batches, dead_letters = self._decode_chunk(
                     records,

@@ -100,6 +100,13 @@ class MarkWriter:
         else:
             self._withheld_us = candidate.time_us
 
+    def measure_lag(self, topic: TopicOffsets, appended: dict[int, int]) -> None:
+        """Renew the lag while fetched records wait, and no mark may be made. `appended` has each partition's offset."""
+        try:
+            self._lag = _count_unread(topic.fetch_end_offsets(appended), appended), self._clock.monotonic_s()
+        except RetryError as error:
+            _log.debug("no lag for now: %s", error)
+
     def end(self, mapping: Mapping) -> None:
         """Say that the mapping has been removed, so that no job waits for it."""
         self._write(mapping, self._clock.time_us(), is_last=True)
