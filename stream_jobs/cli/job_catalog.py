@@ -74,7 +74,8 @@ def add_catalog_commands(commands: Any) -> None:
 def _run_release(arguments: argparse.Namespace) -> None:
     from stream_jobs.engine.sources.changes import release_source
 
-    release_source(open_selected_commits(arguments), arguments.site, arguments.mapping)
+    with open_selected_commits(arguments) as lake:
+        release_source(lake, arguments.site, arguments.mapping)
     print(f"jobs no longer wait for mapping {escape_text(arguments.mapping)}")
 
 

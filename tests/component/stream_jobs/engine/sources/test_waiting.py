@@ -1,19 +1,20 @@
 """Test that final tables and idle keys wait for their Kafka sources, and that no row is both uncounted and not late."""
 
+import functools
 from unittest.mock import Mock
 
 import msgspec
 import pyarrow as pa
 import pytest
 
-from edgewater.errors import RejectError
+from edgewater.cli import main as cli
 from edgewater.protocol.streams import MARKS
 from edgewater.protocol.time_units import us_to_datetime
 from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
 from stream_jobs.awaited_streams import is_awaited
 from stream_jobs.engine.registration import register_job
-from stream_jobs.engine.sources.changes import DeclaredSource, register_sources, release_source, store_marks
+from stream_jobs.engine.sources.changes import DeclaredSource, register_sources, store_marks
 from stream_jobs.engine.sources.reader import SourceReader, read_stored_sources
 from stream_jobs.engine.sources.state import GAPS_MAX, Sources, SourceState
 from stream_jobs.engine.sql_engine import SqlEngine
@@ -162,7 +163,7 @@ def test_joined_rows_of_a_gap_count_as_received_at_its_start(site):
     assert query(site.lake, "SELECT value FROM paid") == [(1.0,)]
 
 
-def test_source_without_marks_is_a_problem_until_it_is_released(running):
+def test_source_without_marks_is_a_problem_until_it_is_released(running, tmp_path, monkeypatch, capsys):
     running.add_row(25, 25)
     running.run_at(70)
     assert not running.get_error()
@@ -170,9 +171,14 @@ def test_source_without_marks_is_a_problem_until_it_is_released(running):
     assert "waiting for mapping orders" in running.get_error()
     assert running.count() == (1, 0)
 
-    with pytest.raises(RejectError, match="the Kafka sources: orders"):
-        release_source(running.lake, "", "order")
-    release_source(running.lake, "", "orders")
+    monkeypatch.setattr("lake.commits.open_commits", functools.partial(open_commits, clock=running.clock))
+    running.lake.close()  # Otherwise the command would wait for this handle to publish its transaction.
+    release = ["jobs", "release", "--dir", str(tmp_path / "lake")]
+    for wrong in (["order"], ["orders", "--site", "north"]):
+        assert cli.main([*release, *wrong]) != 0
+        assert "the Kafka sources: orders" in capsys.readouterr().err
+    assert cli.main([*release, "orders"]) == 0
+    assert capsys.readouterr().out == "jobs no longer wait for mapping orders\n"
     running.run_at(92)
     assert (running.count(), running.get_error()) == ((2, 0), "")
 
