@@ -1,5 +1,10 @@
 """Test the process of a decoder: its results, errors, crashes, hangs and reloads."""
 
+import os
+import signal
+import subprocess
+import sys
+
 import pytest
 
 from edgewater.errors import DecodeError, RejectError, SettingsError
@@ -9,7 +14,7 @@ from stream_jobs.ingest.mappings.decoders import process
 from stream_jobs.ingest.mappings.decoders.batches import DecoderBatch, load_decoders, parse_with_decoder
 from stream_jobs.ingest.mappings.definition.config import parse_mappings
 from tests.support.data.decoders import FORMAT, SOURCE, list_calls, pack, write_decoder
-from tests.support.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S, until
 
 
 def decode_all(decoder, payloads):
@@ -39,6 +44,19 @@ def test_hang_gives_an_error_and_a_new_process(tmp_path, monkeypatch):
         patch.setattr(process, "CALL_TIMEOUT_S", 0.1)
         assert decode_all(decoder, [b"hang"]) == ["decoder decode.py:parse took more than 0.1 s"]
     assert decode_all(decoder, [pack(1)]) == [{"power": 1}]
+
+
+def test_hanging_process_ends_when_its_service_is_killed(tmp_path):
+    decoder = write_decoder(tmp_path, SOURCE + '(FOLDER / "pid").write_text(str(os.getpid()))')
+    code = f"from {DecoderBatch.__module__} import parse_with_decoder; parse_with_decoder({decoder!r}, b'hang')"
+    with subprocess.Popen([sys.executable, "-c", code], stderr=subprocess.PIPE) as service:
+        until(lambda: list_calls(tmp_path), what="the call")
+        service.kill()
+        try:
+            service.communicate(timeout=DEADLINE_S)  # The decoder's process keeps this pipe open while it lives.
+        except subprocess.TimeoutExpired:
+            os.kill(int((tmp_path / "pid").read_text()), signal.SIGKILL)
+            raise
 
 
 def test_crash_that_does_not_recur_costs_no_message(tmp_path):

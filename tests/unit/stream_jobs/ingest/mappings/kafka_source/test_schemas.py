@@ -1,5 +1,6 @@
 """Test Avro, Protobuf, framed JSON and typed keys, as Confluent's serializers write them."""
 
+import base64
 import datetime as dt
 import io
 import json
@@ -13,6 +14,7 @@ import fastavro
 import pytest
 from confluent_kafka.schema_registry import SchemaReference
 from confluent_kafka.serialization import MessageField
+from google.protobuf import descriptor_pb2, descriptor_pool, duration_pb2, message_factory, struct_pb2, text_format
 
 from edgewater.errors import DecodeError, SettingsError
 from stream_jobs.dead_letters.mapped_messages import decode_letter
@@ -134,6 +136,68 @@ def test_protobuf_follows_references_and_indexes_and_keeps_zeros_and_names(regis
         parse(write(order) + b"\x78\x01")
 
 
+TRIP_FILE = """
+name: "trip.proto" syntax: "proto3" dependency: ["google/protobuf/duration.proto", "google/protobuf/struct.proto"]
+message_type {
+  name: "Trip"
+  field { name: "delay" number: 1 type: TYPE_MESSAGE type_name: ".google.protobuf.Duration" }
+  field { name: "extra" number: 2 type: TYPE_MESSAGE type_name: ".google.protobuf.Struct" }
+  field { name: "stops" number: 3 label: LABEL_REPEATED type: TYPE_MESSAGE type_name: ".Trip.StopsEntry" }
+  nested_type {
+    name: "StopsEntry" options { map_entry: true }
+    field { name: "key" number: 1 type: TYPE_INT32 }
+    field { name: "value" number: 2 type: TYPE_MESSAGE type_name: ".google.protobuf.Duration" }
+  }
+}
+"""
+
+
+def test_protobuf_durations_are_seconds_and_structs_and_maps_are_sorted_objects(registry):
+    file = text_format.Parse(TRIP_FILE, descriptor_pb2.FileDescriptorProto())
+    registry.register("trip", {"schemaType": "PROTOBUF", "schema": base64.b64encode(file.SerializeToString()).decode()})
+    pool = descriptor_pool.DescriptorPool()
+    for module in (duration_pb2, struct_pb2):
+        pool.AddSerializedFile(module.DESCRIPTOR.serialized_pb)
+    pool.Add(file)
+    trip = message_factory.GetMessageClass(pool.FindMessageTypeByName("Trip"))()
+
+    def parse():
+        return create_parser(registry, "protobuf")(frame(1, b"\0" + trip.SerializeToString()))
+
+    assert parse() == {"delay": None, "extra": None, "stops": {}}
+    extra = {"a": None, "b": [1.5, "x", True], "c": {"d": 2.5, "e": {}}, "f": "", "g": False}
+    trip.delay.FromMilliseconds(-1500)
+    trip.extra.update(dict(reversed(extra.items())))
+    for stop in (30, 4, -1, 200, 7):
+        trip.stops[stop].FromSeconds(stop)
+    stops = {str(stop): float(stop) for stop in (-1, 4, 7, 30, 200)}
+    assert json.dumps(parse()) == json.dumps({"delay": -1.5, "extra": extra, "stops": stops})
+
+
+@pytest.mark.parametrize("skips", [False, True])
+@pytest.mark.parametrize("count", [1, 10])
+def test_debezium_delete_in_avro_gives_nulls_and_a_foreign_record_a_dead_letter_unless_skipped(registry, skips, count):
+    envelope = record_schema("Envelope", before=["null", ORDER], after=["null", "Order"], op="string")
+    write = create_avro_writer(registry.url, envelope)
+    create = write({"before": None, "after": {"amount": 1.5}, "op": "c"})
+    delete = write({"before": {"amount": 1.5}, "after": None, "op": "d"})
+    heartbeat = create_avro_writer(registry.url, record_schema("Heartbeat", ts_ms="long"))({"ts_ms": 1})
+    key = create_avro_writer(registry.url, record_schema("Key", id="long"), part=MessageField.KEY)({"id": 7})
+    run = run_avro(
+        registry,
+        f'key_format = "avro"\nskip_unmatched = {json.dumps(skips)}\nstream = "orders"\n[mappings.columns]\n'
+        'id = { type = "int64", key = "id" }\namount = { type = "float64", field = "after.amount" }',
+    )
+
+    topic = Topic(*((key, value) for value in [create, delete] * count + [heartbeat] * count))
+    run.read(topic, 2 * count)
+    assert run.list_cells("id", "amount") == ([(7, 1.5)] if skips else [(7, 1.5), (7, None)]) * count
+    run.batches.clear()
+    run._process_records(topic, 0, topic.records[2 * count :])
+    assert not run.batches
+    assert ["its fields are ts_ms" in letter.reason for letter in run.letters] == ([] if skips else [True] * count)
+
+
 def test_only_the_unreadable_records_become_dead_letters_and_a_replay_finds_a_later_schema(registry):
     good = create_avro_writer(registry.url, ORDER)({"amount": 1.5})
     other = create_protobuf_writer(registry.url, "shop.Money")({"cents": 1})
@@ -172,13 +236,13 @@ def test_failing_registry_pauses_the_records_before_any_plan_and_makes_no_dead_l
     waits = []
 
     def wait(_seconds):
-        waits.append((registry.url in run.registry_problem, topic.position))
+        waits.append((registry.url in run.registry_problem, topic.position, run.marks.lag_records))
         if len(waits) == 2:
             registry.failure = None
 
     run._stopping.wait = wait
     assert run.read(topic).list_cells("amount") == [(1.5,)]
-    assert waits == [(True, None)] * 2
+    assert waits == [(True, None, 1)] * 2
     assert (run.letters, run.registry_problem) == ([], "")
 
 
@@ -193,6 +257,18 @@ def test_paused_mapping_stops_on_request_and_continues_with_a_corrected_address(
     run = Run(wrong)
     run._stopping.wait = lambda _seconds: run.set_handler(run_avro(registry).handler)
     assert run.read(topic).list_cells("amount") == [(1.5,)]
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_paused_mapping_appends_no_mark_except_its_last(registry, is_removed):
+    topic = Topic((b"oak", create_avro_writer(registry.url, ORDER)({"amount": 1.5})))
+    run = run_avro(registry)
+    registry.failure = (503, b"busy")
+    run.is_removed = is_removed
+    run.stop()
+    with pytest.raises(_UnfinishedError):
+        run.read(topic)
+    assert run.list_cells("is_last") == ([(True,)] if is_removed else [])
 
 
 def test_registry_needs_the_login_and_both_certificates(tmp_path):
