@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from edgewater.protocol.decoding_types import prepare_type
 from stream_jobs.kafka.schema_registry import RegistrySettings
 
 _REGISTRY_PREFIX = "registry:"
@@ -47,4 +48,4 @@ def is_registry_decoder(decoder: str) -> bool:
 
 
 def split_registry_decoder(decoder: str) -> tuple[str, RegistrySettings]:
-    return msgspec.json.decode(decoder.removeprefix(_REGISTRY_PREFIX), type=tuple[str, RegistrySettings])
+    return msgspec.json.decode(decoder.removeprefix(_REGISTRY_PREFIX), type=prepare_type(tuple[str, RegistrySettings]))
