@@ -17,9 +17,10 @@ from tests.repository.sources import PACKAGES, parse_file, python_files, relativ
 
 ALLOWED_CALLS = {
     "edge_agent/functions/loader.py": {"exec"},
+    "stream_jobs/ingest/mappings/decoders/child.py": {"exec"},
     "stream_jobs/jobs/loader.py": {"exec"},
 }
-"""The loaders deliberately run the function or job file that the operator names on the command line."""
+"""The loaders deliberately run the function, job or decoder file that the operator names."""
 FORBIDDEN_MODULES = {"pickle", "cPickle", "_pickle", "marshal", "shelve", "dill", "cloudpickle", "jsonpickle", "joblib"}
 FORBIDDEN_CALLS = {
     "eval", "exec", "__import__", "yaml.load", "yaml.unsafe_load", "yaml.full_load", "os.system", "os.popen",

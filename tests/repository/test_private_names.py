@@ -69,6 +69,9 @@ KAFKA_PYTHON_NAMES = {
 }
 """The members that the adapter uses, by class. It reaches them through objects instead of inheriting them."""
 
+PRIVATE_IMPORTS = {("stream_jobs/ingest/mappings/formats/avro.py", "fastavro._read_py")}
+"""Each adapter that imports a private module, with that module. The adapter's own tests fail if it moves."""
+
 OTHER_SLF001_EXEMPTIONS = {
     "edge_agent/functions/runner/call_location.py",  # sys._current_frames
     "edge_agent/functions/runner/event_loop.py",  # whether the exception of an asyncio task was retrieved
@@ -152,18 +155,19 @@ def test_only_listed_files_are_exempt_from_the_lint_rule_on_private_members() ->
     assert exempt <= {KAFKA_PYTHON_ADAPTER, *OTHER_SLF001_EXEMPTIONS}
 
 
-def test_no_module_imports_a_private_name_of_a_library() -> None:
+def test_only_adapters_import_a_private_name_of_a_library() -> None:
     imported = {
         (relative(path), name)
         for path in python_files(*PACKAGES)
         for name, _ in list_imports(path)
         if is_library(name) and any(map(is_private, name.split(".")))
     }
-    assert imported == set()
+    assert imported == PRIVATE_IMPORTS
 
 
 @pytest.mark.parametrize(
-    "distribution", ["duckdb", "faust-streaming", "httptools", "kafka-python", "paho-mqtt", "uvicorn", "waitress"]
+    "distribution",
+    ["duckdb", "fastavro", "faust-streaming", "httptools", "kafka-python", "paho-mqtt", "uvicorn", "waitress"],
 )
 def test_version_bound_admits_the_tested_version_and_no_later_minor_version(distribution: str) -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
