@@ -81,7 +81,7 @@ def _call(function: Callable[[bytes], Any], payload: bytes, path: Path) -> Resul
 
     try:
         result = _encode_value(value)
-    except (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError) as error:
+    except Exception as error:  # noqa: BLE001 - encoding calls methods of the user's objects
         return f"returned a result that cannot be stored ({_describe_error(error, path)})"
     if len(result) > RESULT_BYTES_MAX:
         return f"returned {len(result)} bytes; at most {RESULT_BYTES_MAX} are taken"
