@@ -30,7 +30,7 @@ SURROUNDINGS = {
 
 
 def write_project(page, example):
-    """Write the example, and what a reader has besides it: the page's earlier jobs, and SURROUNDINGS."""
+    """Write the example, and what a reader has besides it: the page's earlier jobs and decoders, and SURROUNDINGS."""
     earlier = [block for block in blocks_of(page.read_text("utf-8")) if block.line < example.line]
     jobs = {block.title: block.text for block in earlier if is_job(block)}
     settings = tomllib.loads(example.text)
@@ -39,6 +39,9 @@ def write_project(page, example):
     files = [name for name in listed if name in jobs]
     for name in files:
         Path(name).write_text(jobs[name])
+    for block in earlier:
+        if f'format = "{block.title}:' in example.text:
+            Path(block.title).write_text(block.text)
     Path("model.joblib").write_bytes(pickle.dumps(None))  # A job loads it, and `check` calls no step.
 
     text = re.sub(r"(?m)^files = .*\n", "", example.text)
