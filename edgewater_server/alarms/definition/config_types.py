@@ -264,3 +264,6 @@ class ResultExport:
     table: str
     receiver: str
     where: str
+    key: tuple[str, ...] = ()
+    """The columns of the setting `key`."""
+    deletions: bool = True

@@ -55,6 +55,10 @@ class Notification:
     """The devices for which a shared alarm's end waits, with their display names. A released end has none."""
     rows: RowBatch | None = None
     """The exported rows that this message stands for, if it has no `document` of its own."""
+    row_key: str = ""
+    """The key of a single exported row or deletion, as in `row_batch.py`."""
+    is_key_written: bool = False
+    is_deletion: bool = False
 
     @property
     def key(self) -> AlarmKey:

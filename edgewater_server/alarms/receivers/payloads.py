@@ -18,7 +18,7 @@ def get_template_fields(message: Notification) -> dict[str, str]:
 def build_document(receiver: Receiver, message: Notification) -> Any:
     """Return the JSON value of a message, in the receiver's own form if it has one."""
     fields = get_template_fields(message)
-    if receiver.json is not None:
+    if receiver.json is not None and not message.is_deletion:
         return fill_json_template(receiver.json, fields)
     return fields if message.document is None else message.document
 
