@@ -11,7 +11,7 @@ from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import ResultExport
-from edgewater_server.alarms.exports.refusals import clear_refusals, count_exportable, has_outcomes
+from edgewater_server.alarms.exports.refusals import answer_holds, clear_refusals, count_exportable, has_outcomes
 from edgewater_server.status.reader import open_stack_lake
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
@@ -24,6 +24,15 @@ def resend_rows(arguments: argparse.Namespace) -> int:
 
     with open_stack_lake(arguments.dir) as lake:
         row_ids = clear_refusals(lake, receiver, discard=arguments.discard)
+        held_tables = answer_holds(lake, receiver, discard=arguments.discard)
+        for table in held_tables:
+            if arguments.discard:
+                print(f"[to.{receiver}] keeps the rows that have left {table}")
+            else:
+                print(f"the alarm service sends the deletions of {table} to [to.{receiver}], now or when it starts")
+        if held_tables and not row_ids:
+            return 0
+
         if not row_ids:
             if not (exports or has_outcomes(lake.snapshot(), receiver)):
                 raise SettingsError(_describe_unknown_receiver(receiver, all_exports))

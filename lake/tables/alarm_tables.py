@@ -62,7 +62,8 @@ _SENT_ROWS = (
     *(Column(name, "string") for name in ("id", "receiver", "answer", "destination")),
     Column("destinations", "long"),
     Column("row_time_us", "long"),
-    Column("table_name", "string"),
+    # No column is named `device`, or an erasure would remove the records before their deletions are sent.
+    *(Column(name, "string") for name in ("table_name", "row_key", "row_device", "row_fields")),
 )
 
 ALARM_TABLES: dict[str, tuple[Column, ...]] = {

@@ -197,8 +197,16 @@ class AlarmConfig:
         with table.errors_at("where"):
             parse_query(name, f"SELECT 1 WHERE ({where}\n)")
 
+        key = tuple(table.texts("key"))
+        if "key" in table and not (key and all(key)):
+            table.fail('key names no column; write key = ["device", "day"], or leave it out', "key")
+        deletions = table.flag("deletions") if "deletions" in table else True
+
         receivers = self._parse_receiver_names(table, name)
         for receiver in receivers:
+            others = (other for other in self.results if (other.table, other.receiver) == (name, receiver))
+            if any((set(other.key), other.deletions) != (set(key), deletions) for other in others):
+                table.fail(f"another export of {name} to {receiver} differs in key or deletions; make them equal", "to")
             if receiver in self.receivers and self.receivers[receiver].selector:
                 table.fail(
                     f"{receiver} has a selector, which does not apply to rows; "
@@ -209,7 +217,7 @@ class AlarmConfig:
                 table.fail(
                     f"{receiver} accepts alarms, not rows; write an alarm with table = {quote_value(name)}", "to"
                 )
-        return [ResultExport(name, receiver, where) for receiver in receivers]
+        return [ResultExport(name, receiver, where, key, deletions) for receiver in receivers]
 
     def _accepts_rows(self, name: str) -> bool:
         if name in self.calls:

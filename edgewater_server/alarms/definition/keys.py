@@ -159,6 +159,9 @@ RESULT_KEYS = {
     "to": "Required. The name of a receiver, or a list of names. Mail, chat, lamps, calls and receivers with a "
     "selector take no rows.",
     "where": "A condition in SQL that selects the rows. The default is all.",
+    "key": "The column that identifies a row, or a list of columns. The default is the query's `GROUP BY`, or else the "
+    "row's id.",
+    "deletions": "`false` sends no message when a row leaves the table, for a receiver that only appends (`true`).",
 }
 
 HOME_ASSISTANT_KEYS = {

@@ -18,12 +18,13 @@ from lake.snapshots.catalog import find_owners, list_upstream_names
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.snapshots.saved_queries import parse_query
 from lake.tables.aggregate import is_mergeable
+from lake.tables.minute_view import MINUTE_US
 from lake.tables.own_tables import has_provenance
 from lake.tables.schema import HOURS
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.invalidations import find_time_axis
 from lake.transaction_log.records import Column
-from lake.transaction_log.regions import AFTER_ALL, Region
+from lake.transaction_log.regions import AFTER_ALL, Region, Span, merge_spans
 from stream_jobs.jobs.final_plans import list_aggregates
 
 NO_TIME_US = AFTER_ALL - 1
@@ -89,6 +90,26 @@ def open_source(snapshot: InternalSnapshot, table: str) -> ExportSource:
     return ExportSource(snapshot.without_merging(), table, name, columns, can_end, uncommitted)
 
 
+def find_query(snapshot: InternalSnapshot, table: str) -> str | None:
+    """Return the SQL by which a job defines a table or a view."""
+    for entry in snapshot.catalog:
+        if entry.name == table and entry.kind in ("view", "stored", "final"):
+            return entry.query
+    saved = snapshot.saved_queries.get(table)
+    return None if saved is None else saved.query
+
+
+def convert_changes(source: ExportSource, changes: Region) -> Region:
+    """Return the times of the rows that these changes affect. Where minutes are a view, readings change them."""
+    is_minute_view = source.snapshot.get_source(source.table) != source.table
+    return widen_spans(changes, MINUTE_US if is_minute_view else 0)
+
+
+def widen_spans(changes: Region, margin_us: int) -> Region:
+    """Return the times of `changes` for all devices, each span beginning `margin_us` earlier."""
+    return merge_spans(Span(span.start, span.end).widen(-margin_us, 0) for span in changes)
+
+
 def _open_hurried(snapshot: InternalSnapshot, table: str) -> ExportSource | None:
     """Return None if no rows wait for a refresh, or if the query has failed or has got other columns."""
     progress = snapshot.progress.read_progress(table)
@@ -125,10 +146,11 @@ def _may_hurry(snapshot: InternalSnapshot, table: str) -> bool:
 
 @lru_cache(maxsize=256)
 def _has_aggregates(name: str, query: str) -> bool:
-    return any(map(_is_aggregate, walk_syntax_tree(parse_query(name, query))))
+    return any(map(is_aggregate, walk_syntax_tree(parse_query(name, query))))
 
 
-def _is_aggregate(node: Node) -> bool:
+def is_aggregate(node: Node) -> bool:
+    """Return True for a node of a syntax tree that combines several rows."""
     if node.get("type") == "TABLE_FUNCTION":  # Macros such as `resample` aggregate.
         return node["function"].get("function_name") not in ("unnest", "range", "generate_series")
     if node.get("class") == "WINDOW":  # Unlike a total, the result of `row_number` or `lag` stays when a row follows.

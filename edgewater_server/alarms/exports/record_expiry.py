@@ -1,4 +1,4 @@
-"""Delete the records in `edgewater_sent` whose rows retention has deleted.
+"""Delete the records in `edgewater_sent` whose rows retention has deleted, and the keys of erased devices.
 
 Guarantees: a record stays while its table has a row that is as old, since retention deletes rows only file by file.
 Refusals stay until a user clears them.
@@ -9,20 +9,21 @@ export stay, and so do those that name no table.
 
 import logging
 import threading
-from collections.abc import Collection
+from collections.abc import Sequence
 from dataclasses import replace
 
 from edgewater.errors import EdgewaterError
 from edgewater.system.clock import Clock
+from edgewater_server.alarms.definition.config_types import ResultExport
 from edgewater_server.alarms.receivers.notification import SENT
 from lake.commits import Commits
-from lake.planner.expired_rows import find_complete_from_s
-from lake.planner.expiry_notes import list_inputs
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.staging.predicates import parse_predicate
 from lake.staging.row_deletion import plan_deletion
 from lake.tables.sql_quoting import quote_identifier
 
+from .deletion_guards import find_expired_before_us
+from .erased_keys import list_erased_devices, purge_erased_keys
 from .export_source import NO_TIME_US, open_source
 from .sent_records import SENT_ROWS, Mark
 
@@ -30,6 +31,7 @@ _log = logging.getLogger("edgewater.alarms")
 
 _INTERVAL_S = 86_400.0
 _RETRY_INTERVAL_S = 600.0
+_PURGE_INTERVAL_S = 600.0
 
 
 class RecordExpiry:
@@ -40,15 +42,32 @@ class RecordExpiry:
         self._clock = clock
         self._due_s = float("-inf")
         self._thread: threading.Thread | None = None
+        self._purge_due_s = float("-inf")
+        self._purged_version: object = None
 
-    def start_if_due(self, snapshot: InternalSnapshot, tables: Collection[str]) -> None:
-        """Begin to delete the expired records of the exported `tables`."""
-        if self._clock.monotonic_s() < self._due_s or SENT_ROWS not in snapshot.tables:
+    def start_if_due(self, snapshot: InternalSnapshot, exports: Sequence[ResultExport]) -> None:
+        """Begin to delete the expired records of the `exports`, or to purge keys."""
+        if SENT_ROWS not in snapshot.tables or (self._thread is not None and self._thread.is_alive()):
             return
 
-        self._due_s = self._clock.monotonic_s() + _INTERVAL_S
-        if expiring := [table for table in tables if _find_cutoff_us(snapshot, table) > 0]:
-            self._thread = threading.Thread(target=self._delete, args=(expiring,), name="record expiry", daemon=True)
+        now_s = self._clock.monotonic_s()
+        expiring = []
+        if now_s >= self._due_s:
+            self._due_s = now_s + _INTERVAL_S
+            tables = {export.table for export in exports}
+            expiring = [table for table in tables if find_expired_before_us(snapshot, table) > 0]
+
+        devices = []
+        if now_s >= self._purge_due_s and (erased := list_erased_devices(snapshot)):
+            version = snapshot.versions.get(SENT_ROWS), erased, tuple(exports)
+            if version != self._purged_version:
+                devices = erased
+                self._purged_version = version
+                self._purge_due_s = now_s + _PURGE_INTERVAL_S
+
+        if expiring or devices:
+            arguments = expiring, devices, exports
+            self._thread = threading.Thread(target=self._delete, args=arguments, name="record expiry", daemon=True)
             self._thread.start()
 
     def wait(self, timeout_s: float) -> None:
@@ -56,7 +75,14 @@ class RecordExpiry:
         if self._thread is not None:
             self._thread.join(timeout_s)
 
-    def _delete(self, tables: list[str]) -> None:
+    def _delete(self, tables: list[str], devices: list[str], exports: Sequence[ResultExport]) -> None:
+        try:
+            if devices:
+                purge_erased_keys(self._lake, devices, exports)
+        except (EdgewaterError, OSError) as error:
+            _log.warning("the keys of erased devices stay in %s for now: %s", SENT_ROWS, error)
+            self._purged_version = None
+
         for table in tables:
             try:
                 delete_expired_records(self._lake, table)
@@ -77,18 +103,19 @@ def delete_expired_records(lake: Commits, table: str) -> None:
     sql = f"SELECT min(coalesce(nullif({source.time_us}, {NO_TIME_US}), {other_us})) FROM {source.sql}"  # noqa: S608
     oldest_us = source.snapshot.query(sql).arrow()[0][0].as_py()
 
-    before_us = _find_cutoff_us(snapshot, table)
+    before_us = find_expired_before_us(snapshot, table)
     if oldest_us is not None:
         before_us = min(before_us, oldest_us)
-    condition = "table_name = ? AND row_time_us < ? AND answer IN (?, ?, ?)"
-    values = [table, before_us, SENT.answer, Mark.ENDED.value, Mark.ADOPTED.value]
+    condition = "table_name = ? AND row_time_us < ? AND answer IN (?, ?, ?, ?, ?)"
+    values = [
+        table,
+        before_us,
+        SENT.answer,
+        *(mark.value for mark in (Mark.ENDED, Mark.ADOPTED, Mark.OFFERED, Mark.COVERED)),
+    ]
     predicate = parse_predicate(SENT_ROWS, condition, values, snapshot.columns(SENT_ROWS))
 
     if (deletion := plan_deletion(snapshot, SENT_ROWS, [predicate])) is not None:
         # No row becomes unsent, so the journal need not make the exports read their tables again.
         lake.commit(lake.prepare({}, removals={SENT_ROWS: replace(deletion.removal, deleted=())}))
         lake.publish()
-
-
-def _find_cutoff_us(snapshot: InternalSnapshot, table: str) -> int:
-    return max(find_complete_from_s(snapshot, name) for name in list_inputs(snapshot, table)) * 1_000_000

@@ -17,15 +17,25 @@ from lake.tables.own_tables import has_provenance
 from lake.tables.row_regions import region_condition
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.invalidations import find_time_axis
-from lake.transaction_log.regions import AFTER_ALL, EVERYTHING, Region
+from lake.transaction_log.regions import AFTER_ALL, EVERYTHING, Region, Span, merge_spans
 
-from .export_source import ExportSource
-from .sent_records import ID_COLUMN, SENT_ROWS, SENT_SCHEMA, TIME_COLUMN, UNSTORED_ROWS, Mark, SentRecords
+from .export_source import NO_TIME_US, ExportSource
+from .sent_records import (
+    DELETION_PREFIX,
+    HOLD_PREFIX,
+    ID_COLUMN,
+    SENT_ROWS,
+    SENT_SCHEMA,
+    TIME_COLUMN,
+    UNSTORED_ROWS,
+    Mark,
+    SentRecords,
+)
 
 HASH_LENGTH = 32
 
-_HASH = f"left(id, {HASH_LENGTH})"
-_NUMBER = f"coalesce(TRY_CAST(substr(id, {HASH_LENGTH + 2}) AS BIGINT), 1)"
+RECORD_HASH = f"left(id, {HASH_LENGTH})"
+RECORD_NUMBER = f"coalesce(TRY_CAST(substr(id, {HASH_LENGTH + 2}) AS BIGINT), 1)"
 
 
 def build_export_query(result: ResultExport) -> str:
@@ -38,6 +48,13 @@ def format_row_hash(table: str) -> str:
     """Return SQL for the hash of a row of `table`, which the query calls `edgewater_row`."""
     # Nulls are left out of the hash, so that adding a column does not change the ids of existing rows.
     return f"md5({quote_literal(table)} || json_merge_patch('{{}}', to_json(edgewater_row)))"
+
+
+def format_time_condition(region: Region) -> str:
+    """Return SQL that is true for the records in `region`, which is not empty."""
+    spans = (f"row_time_us >= {span.start} AND row_time_us < {span.end}" for span in region)
+    # The separate lower bound lets DuckDB skip row groups.
+    return f"row_time_us >= {region[0].start} AND ({' OR '.join(spans)})"
 
 
 class RowQueries:
@@ -83,22 +100,28 @@ class RowQueries:
         count: int = self._run(f"SELECT count(*) {self._select_unsent(region, sent_region)}")[0][0].as_py()
         return count
 
-    def find_ends(self, region: Region, times_us: list[int]) -> pa.Table:
-        """Return the records that end the copies which have left the table at these times, which are in `region`.
+    def find_ends(self, region: Region, times_us: list[int] | None = None) -> pa.Table:
+        """Return the records that end the copies which have left `region`, or only these times in it.
 
-        The column `remaining` has the number of copies that are still there.
+        The column `remaining` has the number of copies that are still there, and `keyed` that of the ending ones whose
+        key is known.
         """
-        at_times = f"IN (SELECT unnest({quote_literal(str(times_us))}::JSON::BIGINT[]))"
+        at_times = "IS NOT NULL"
+        if times_us is not None:
+            at_times = f"IN (SELECT unnest({quote_literal(str(times_us))}::JSON::BIGINT[]))"
+        # A row from before the time column was added has its record under another of its times.
+        rows = merge_spans((*region, Span(NO_TIME_US, AFTER_ALL)))
+        copies = self._count_copies(rows, f"{self.source.time_us} {at_times} OR {self.source.time_us} = {NO_TIME_US}")
         return self._run(f"""
             SELECT {_format_id("hash", "highest - coalesce(copies, 0)")} AS id, recorded_us AS row_time_us,
-                coalesce(copies, 0) AS remaining
+                coalesce(copies, 0) AS remaining, if(has_key, highest - coalesce(copies, 0) - ended, 0) AS keyed
             FROM (
-                SELECT {_HASH} AS hash, max({_NUMBER}) AS highest, max(row_time_us) AS recorded_us,
-                    max(if(answer = '{Mark.ENDED}', {_NUMBER}, 0)) AS ended
+                SELECT {RECORD_HASH} AS hash, max({RECORD_NUMBER}) AS highest, max(row_time_us) AS recorded_us,
+                    max(if(answer = '{Mark.ENDED}', {RECORD_NUMBER}, 0)) AS ended, count(row_key) > 0 AS has_key
                 FROM ({self._select_records(region)}) WHERE table_name IS NOT NULL AND row_time_us {at_times}
                 GROUP BY hash
             )
-            LEFT JOIN ({self._count_copies(region, f"{self.source.time_us} {at_times}")}) USING (hash)
+            LEFT JOIN ({copies}) USING (hash)
             WHERE highest - coalesce(copies, 0) > ended""")
 
     def has_records(self, region: Region) -> bool:
@@ -127,7 +150,10 @@ class RowQueries:
                     SELECT * FROM ({self._count_copies(EVERYTHING, "true")})
                     WHERE copies > {0 if self.source.can_end else 1}
                         AND hash IN (SELECT id FROM ({records}) WHERE table_name IS NULL)
-                        AND hash NOT IN (SELECT {_HASH} FROM ({records}) WHERE table_name IS NOT NULL)
+                        AND hash NOT IN (
+                            SELECT {RECORD_HASH} FROM ({records})
+                            WHERE table_name IS NOT NULL AND answer != '{Mark.OFFERED}'
+                        )
                     LIMIT {limit}
                 )
             )
@@ -136,6 +162,11 @@ class RowQueries:
 
     def _select_unsent(self, region: Region, sent_region: Region) -> str:
         records = self._select_records(sent_region)
+        finished = self._select_finished(records)
+        return f"{self._select_identified(region, records)} ANTI JOIN ({finished}) USING ({ID_COLUMN})"
+
+    def _select_identified(self, region: Region, records: str) -> str:
+        """Return the FROM clause of the selected rows with their ids."""
         rows = f"""SELECT *, {format_row_hash(self.source.table)} AS edgewater_hash,
                 {self.source.time_us} AS {TIME_COLUMN}, row_number() OVER () AS edgewater_position
             {self._select_rows(region, self._where)}"""
@@ -143,8 +174,9 @@ class RowQueries:
                 + row_number() OVER (PARTITION BY edgewater_hash ORDER BY edgewater_position) AS edgewater_number
             FROM ({rows}) LEFT JOIN ({self._select_ended(records)}) USING (edgewater_hash)"""
 
-        return f"""FROM (SELECT *, {_format_id("edgewater_hash", "edgewater_number")} AS {ID_COLUMN} FROM ({numbered}))
-            ANTI JOIN ({self._select_finished(records)}) USING ({ID_COLUMN})"""
+        return (
+            f"""FROM (SELECT *, {_format_id("edgewater_hash", "edgewater_number")} AS {ID_COLUMN} FROM ({numbered}))"""
+        )
 
     def _select_ended(self, records: str) -> str:
         """Return a query for the highest number that has ended, by hash."""
@@ -152,15 +184,16 @@ class RowQueries:
         if self.source.can_end:
             # The row of a record that names no table, and that was not adopted, had left by the time of the upgrade.
             marks += f" OR answer = '{Mark.ADOPTED}' OR table_name IS NULL"
-        return f"""SELECT {_HASH} AS edgewater_hash, coalesce(
-                max({_NUMBER}) FILTER (answer = '{Mark.ENDED}'), if(bool_or(answer = '{Mark.ADOPTED}'), 0, 1)
+        return f"""SELECT {RECORD_HASH} AS edgewater_hash, coalesce(
+                max({RECORD_NUMBER}) FILTER (answer = '{Mark.ENDED}'), if(bool_or(answer = '{Mark.ADOPTED}'), 0, 1)
             ) AS edgewater_ended
             FROM ({records}) WHERE {marks} GROUP BY edgewater_hash"""
 
     def _select_finished(self, records: str) -> str:
         """Return a query for the ids of the rows that this destination has had, or that all of their time have had."""
         # For the first copy of an adopted row, the older record decides, which `alarms resend` may delete.
-        is_outcome = f"answer != '{Mark.ENDED}' AND (answer != '{Mark.ADOPTED}' OR length(id) > {HASH_LENGTH})"
+        is_outcome = f"""answer NOT IN ('{Mark.ENDED}', '{Mark.OFFERED}')
+            AND (answer != '{Mark.ADOPTED}' OR length(id) > {HASH_LENGTH})"""
         sent = f"SELECT id AS {ID_COLUMN} FROM ({records}) WHERE {is_outcome}"
         return f"""{sent} AND (destination IS NULL OR destination = {quote_literal(self._destination.label)})
             UNION ALL {sent} AND destination IS NOT NULL
@@ -178,14 +211,16 @@ class RowQueries:
         in_region = region_condition(region, time, None, is_date=is_date)
         return f"FROM {self.source.sql} edgewater_row WHERE ({in_region}) AND ({condition}\n)"
 
-    def _select_records(self, region: Region) -> str:
-        """Return a query for the receiver's records in `region` that name this table or none."""
+    def _select_records(self, region: Region, *, of_rows: bool = True) -> str:
+        """Return a query for the receiver's records in `region` that name this table or none.
+
+        They are those of rows, or else those of deletions and holds.
+        """
         condition = f"""receiver = {quote_literal(self._destination.receiver)}
-            AND (table_name IS NULL OR table_name = {quote_literal(self.source.table)})"""
+            AND (table_name IS NULL OR table_name = {quote_literal(self.source.table)})
+            AND (starts_with(id, '{DELETION_PREFIX}') OR starts_with(id, '{HOLD_PREFIX}')) != {of_rows}"""
         if region != EVERYTHING:
-            spans = (f"row_time_us >= {span.start} AND row_time_us < {span.end}" for span in region)
-            # The separate lower bound lets DuckDB skip row groups.
-            condition += f" AND row_time_us >= {region[0].start} AND ({' OR '.join(spans)})"
+            condition += f" AND {format_time_condition(region)}"
 
         tables = [UNSTORED_ROWS, SENT_ROWS] if SENT_ROWS in self.source.snapshot.tables else [UNSTORED_ROWS]
         return " UNION ALL ".join(

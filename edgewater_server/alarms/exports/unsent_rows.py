@@ -39,11 +39,11 @@ from lake.transaction_log.regions import (
     merge_spans,
 )
 
-from .export_source import ExportSource, open_source, read_version
-from .row_queries import RowQueries, build_export_query
-from .sent_records import ID_COLUMN, SENT_ROWS, TIME_COLUMN, Mark, SentRecords
-
-__all__ = ["ID_COLUMN", "TIME_COLUMN", "Checkpoint", "UnsentRows", "build_export_query"]
+from .deletion_guards import advise_on_view, find_cutoff_us
+from .export_source import ExportSource, convert_changes, open_source, read_version, widen_spans
+from .key_queries import KeyQueries
+from .row_queries import RowQueries
+from .sent_records import SENT_ROWS, TIME_COLUMN, Mark, SentRecords
 
 _SCANS_AHEAD = 10
 _AHEAD_BYTES_MAX = 64 * MIB
@@ -74,6 +74,7 @@ class UnsentRows:
             backlog is sent, the rows that arrive are not counted yet.
         is_complete: Whether the last scan has returned all unsent rows of its snapshot.
         order_column: The timestamp column by which the last scan has sorted its rows.
+        advice: Why retention changes the results of an exported view, or "".
     """
 
     def __init__(
@@ -96,6 +97,26 @@ class UnsentRows:
         self.backlog = 0
         self.is_complete = False
         self.order_column: str | None = None
+        self.advice = ""
+
+    @property
+    def has_rows_ahead(self) -> bool:
+        """Whether an earlier query has found rows that no scan has returned yet."""
+        return bool(self._ahead.num_rows)
+
+    @property
+    def has_untimed_records(self) -> bool:
+        return self._untimed_records != 0
+
+    def has_adopted(self, queries: RowQueries) -> bool:
+        """Return True if all records that name no table have been matched with their rows."""
+        return self._adopted_scope == queries.adoption_scope
+
+    def forget_rows_ahead(self) -> None:
+        """Note that the rows of the last scan are not sent, so that the next one finds them again."""
+        self._ahead = pa.table({})
+        self._rest = None
+        self._beyond = 0
 
     def get_version(self, snapshot: InternalSnapshot) -> object:
         """Return a value that changes whenever the table may have other rows."""
@@ -106,12 +127,13 @@ class UnsentRows:
         since = self._scanned_transaction
         return since is not None and bool(snapshot.deletions.find_changes(SENT_ROWS, since))
 
-    def scan(self, snapshot: InternalSnapshot, limit: int, now_us: int) -> pa.Table:
+    def scan(self, queries: RowQueries, limit: int, now_us: int) -> pa.Table:
         """Return up to `limit` of the oldest unsent rows, with ID_COLUMN and TIME_COLUMN added.
 
         The rows of the previous scan must be finished. If the records become urgent, commit them before sending a row.
         Raise RejectError if the query fails.
         """
+        snapshot = queries.source.snapshot
         outcomes = self._records.count_outcomes(self._result.table, self._destination)
         if outcomes != self._expected_outcomes:
             self._ahead = pa.table({})  # Another export of the table may have sent some of them.
@@ -124,7 +146,7 @@ class UnsentRows:
         self.is_complete = False
         if not self._ahead.num_rows:
             most = limit_rows_by_bytes(snapshot, self._result.table, _SCANS_AHEAD * limit, _AHEAD_BYTES_MAX)
-            self._read_ahead(self._open(snapshot), max(limit, most), now_us)
+            self._read_ahead(queries, max(limit, most), now_us)
             self.is_complete = self._rest == () and self._ahead.num_rows <= limit
 
         self.backlog = self._ahead.num_rows + self._beyond
@@ -134,6 +156,10 @@ class UnsentRows:
         self._expected_outcomes = outcomes + rows.num_rows
         return rows
 
+    def expect_outcomes(self, count: int) -> None:
+        """Note that the export itself adds this many outcomes, besides those of the last scan's rows."""
+        self._expected_outcomes += count
+
     def finish(self) -> None:
         """Note that each row of the last scan has an outcome."""
         if self.checkpoint is not None and self._rest is not None and not self._ahead.num_rows:
@@ -141,17 +167,18 @@ class UnsentRows:
 
     def count(self, snapshot: InternalSnapshot) -> int:
         """Return the number of unsent rows, including queued ones. Raise RejectError if the query fails."""
-        queries = self._open(snapshot)
+        queries = self.open(snapshot)
         if self._adopted_scope != queries.adoption_scope:
             return self.backlog
         if self.checkpoint is None:
-            return queries.count_unsent(EVERYTHING, EVERYTHING)
+            return queries.count_unsent(_find_unfrozen_region(queries.source), EVERYTHING)
         region, _ = self._find_region(queries.source, self.checkpoint)
         return queries.count_unsent(region, _choose_sent_region(region, self.checkpoint)) if region else 0
 
-    def _open(self, snapshot: InternalSnapshot) -> RowQueries:
+    def open(self, snapshot: InternalSnapshot) -> KeyQueries:
+        """Return the queries for `snapshot`. Raise RejectError if it lacks the table."""
         source = open_source(snapshot, self._result.table)
-        return RowQueries(source, self._result.where, self._destination, self._records)
+        return KeyQueries(source, self._result.where, self._destination, self._records)
 
     def _read_ahead(self, queries: RowQueries, limit: int, now_us: int) -> None:
         """Find the next rows, and move the checkpoint to their snapshot."""
@@ -164,7 +191,8 @@ class UnsentRows:
 
         if source.is_view or not self._is_row_filter:
             self.checkpoint = None
-            self._query(queries, EVERYTHING, EVERYTHING, limit)
+            self.advice = advise_on_view(source.snapshot, source.table)
+            self._query(queries, _find_unfrozen_region(source), EVERYTHING, limit)
             return
 
         checkpoint = self._resume(source, now_us)
@@ -215,16 +243,16 @@ class UnsentRows:
 
     def _find_rows(self, queries: RowQueries, region: Region, sent_region: Region, limit: int) -> pa.Table:
         rows = queries.find_unsent(region, sent_region, limit)
-        if rows.num_rows and queries.source.can_end and self._end_records(queries, rows):
+        if rows.num_rows and queries.source.can_end and self.end_records(queries, rows[TIME_COLUMN]):
             return queries.find_unsent(region, sent_region, limit)
         return rows
 
-    def _end_records(self, queries: RowQueries, new_rows: pa.Table) -> bool:
-        """End the records of rows that have left at the times of `new_rows`. Return True if that renumbers a row."""
-        region = find_row_region(new_rows, TIME_COLUMN, None)
+    def end_records(self, queries: RowQueries, times_us: pa.ChunkedArray) -> bool:
+        """End the records of rows that have left at these times. Return True if that renumbers a row."""
+        region = find_row_region(pa.table({TIME_COLUMN: times_us}), TIME_COLUMN, None)
         if not queries.has_records(region):
             return False
-        ends = queries.find_ends(region, pc.unique(new_rows[TIME_COLUMN]).to_pylist())
+        ends = queries.find_ends(region, pc.unique(times_us).to_pylist())
         self._records.add_marks(self._result.table, self._result.receiver, ends, Mark.ENDED)
         return bool(pc.max(ends["remaining"]).as_py())
 
@@ -232,8 +260,8 @@ class UnsentRows:
         """Return the times at which rows may be unsent, and those of the provisional rows among them."""
         snapshot = source.snapshot
         changes = snapshot.journal.find_changes(snapshot.get_source(source.table), checkpoint.transaction)
-        committed = _convert_changes(source, changes)
-        provisional = _convert_changes(source, source.provisional)
+        committed = convert_changes(source, changes)
+        provisional = convert_changes(source, source.provisional)
         return merge_spans((*checkpoint.unsent, *checkpoint.uncommitted, *committed, *provisional)), provisional
 
     def _resume(self, source: ExportSource, now_us: int) -> Checkpoint:
@@ -274,10 +302,15 @@ def _carry_past_switch(snapshot: InternalSnapshot, checkpoint: Checkpoint, finge
 
     Stored sums can be rounded differently, so reading all minutes again would give old ones new ids.
     """
-    changes = _widen_spans(snapshot.journal.find_changes(READINGS, checkpoint.transaction), MINUTE_US)
+    changes = widen_spans(snapshot.journal.find_changes(READINGS, checkpoint.transaction), MINUTE_US)
     unsent = merge_spans((*checkpoint.unsent, *changes))
     switch = get_last_switch(snapshot.positions)
     return msgspec.structs.replace(checkpoint, fingerprint=fingerprint, transaction=switch, unsent=unsent)
+
+
+def _find_unfrozen_region(source: ExportSource) -> Region:
+    """Return the times from which rows are sent. A view's earlier results change as their input expires."""
+    return clip_region(EVERYTHING, find_cutoff_us(source.snapshot, source.table)) if source.is_view else EVERYTHING
 
 
 def _choose_sent_region(region: Region, checkpoint: Checkpoint) -> Region:
@@ -294,17 +327,6 @@ def _find_existing_region(source: ExportSource, now_us: int) -> Region:
     if future["low"] is None:
         return (past,)
     return past, Span(future["low"], future["high"] + 1)
-
-
-def _convert_changes(source: ExportSource, changes: Region) -> Region:
-    """Return the times of the rows that these changes affect. Where minutes are a view, readings change them."""
-    is_minute_view = source.snapshot.get_source(source.table) != source.table
-    return _widen_spans(changes, MINUTE_US if is_minute_view else 0)
-
-
-def _widen_spans(changes: Region, margin_us: int) -> Region:
-    """Return the times of `changes` for all devices, each span beginning `margin_us` earlier."""
-    return merge_spans(Span(span.start, span.end).widen(-margin_us, 0) for span in changes)
 
 
 def _is_row_filter(result: ResultExport) -> bool:

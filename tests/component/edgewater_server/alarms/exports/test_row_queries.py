@@ -1,6 +1,5 @@
 """A receiver gets every copy of a row, and ends with the value that the table has."""
 
-import json
 from dataclasses import replace
 
 import pyarrow as pa
@@ -12,13 +11,20 @@ from edgewater_server.alarms.exports.export_source import open_source
 from edgewater_server.alarms.exports.row_queries import format_row_hash
 from lake.user_transactions.transaction import transact
 from stream_jobs.engine.registration import register_job
-from tests.component.edgewater_server.alarms.exports.test_unsent_rows import EXPORT, NOW, list_sent, restart, write
+from tests.component.edgewater_server.alarms.exports.test_unsent_rows import (
+    EXPORT,
+    NOW,
+    list_sent,
+    read_messages,
+    restart,
+    write,
+)
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup
 from tests.support.wait import DEADLINE_S
 
 
 def list_ids(stack):
-    return [json.loads(line)["id"] for line in stack.told.read_text().splitlines()]
+    return [message["id"] for message in read_messages(stack) if message["row"] is not None]
 
 
 def list_numbers(stack):

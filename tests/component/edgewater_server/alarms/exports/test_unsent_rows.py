@@ -46,9 +46,12 @@ def restart(stack, passes=1):
         stack.process.run_once()
 
 
+def read_messages(stack):
+    return [json.loads(line) for line in stack.told.read_text().splitlines()] if stack.told.exists() else []
+
+
 def list_sent(stack, column="day"):
-    lines = stack.told.read_text().splitlines() if stack.told.exists() else []
-    return [json.loads(line)["row"][column] for line in lines]
+    return [message["row"][column] for message in read_messages(stack) if message["row"] is not None]
 
 
 def compact(stack):
