@@ -56,7 +56,7 @@ FROM range({first}, {end}) t(i)
 """
 RECEIPTS = """
 SELECT md5('reports' || json_merge_patch('{{}}', to_json(report))) AS id, 'erp' AS receiver, 'sent' AS answer,
-       'reports' AS table_name
+       'reports' AS table_name, id AS row_key
 FROM ({reports}) report
 """
 WAKES = """

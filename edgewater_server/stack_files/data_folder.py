@@ -42,6 +42,7 @@ _OWN_ENTRIES = (
     "lake/",
     "log/",
     "mqtt-journal/",
+    "offered-rows.jsonl",
     "plant-is-set-up",
     "ports.json",
     "restore.partial/",

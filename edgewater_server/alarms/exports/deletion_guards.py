@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from edgewater.errors import RejectError
-from lake.derived.horizons import find_horizon, find_refusal, read_retentions
+from lake.derived.horizons import find_horizon, find_lost_horizon, find_refusal, read_retentions
 from lake.derived.merging import plan_stored_table
 from lake.derived.plan import Plan, sum_shifts
 from lake.derived.planner import plan_in_snapshot
@@ -31,9 +31,17 @@ def find_cutoff_us(snapshot: InternalSnapshot, table: str) -> int:
     if (plan := _plan_view(snapshot, table)) is not None:
         retentions = read_retentions(snapshot.progress, plan.tables)
         cutoffs.append(find_horizon(plan, {name: retention.cutoff for name, retention in retentions.items()}))
-    # A table that is built again starts where its inputs are still complete.
-    cutoffs += [progress.excluded_before for reader in _list_readers(snapshot, table) for progress in reader.slots]
     return min(max(cutoffs), NO_TIME_US)
+
+
+def find_recomputable_from_us(snapshot: InternalSnapshot, table: str) -> int:
+    """Return the time from which the inputs are complete. A derived table that is built again lacks earlier results."""
+    horizons = [BEFORE_ALL]
+    for reader in _list_readers(snapshot, table):
+        entry = reader.entry
+        plan = plan_in_snapshot(snapshot, entry.name, entry.select, entry.timezone)
+        horizons.append(find_lost_horizon(plan, read_retentions(snapshot.progress, plan.tables)))
+    return min(max(horizons), NO_TIME_US)
 
 
 def advise_on_view(snapshot: InternalSnapshot, table: str) -> str:

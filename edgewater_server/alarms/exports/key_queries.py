@@ -54,10 +54,10 @@ class KeyQueries(RowQueries):
             sql += f" AND {RECORD_HASH} IN ({hashes})"
         return self._run(sql)
 
-    def find_left_keys(self, region: Region, allowed: Region, limit: int) -> pa.Table:
+    def find_left_keys(self, region: Region, condition: str, limit: int) -> pa.Table:
         """Return the `row_key` and `row_time_us` of ended records for whose key `region` has no live record."""
         return self._run(f"""SELECT row_key, min(row_time_us) AS row_time_us FROM ({self._select_left(region)})
-            WHERE {format_time_condition(allowed)} GROUP BY row_key ORDER BY 2, 1 LIMIT {limit}""")
+            WHERE {condition} GROUP BY row_key ORDER BY 2, 1 LIMIT {limit}""")
 
     def find_deletions(self, region: Region, keys: Collection[str]) -> pa.Table:
         """Return a row for each address of these keys, unless the key has a live record in `region`.
@@ -101,5 +101,17 @@ class KeyQueries(RowQueries):
         return bool(self._run(f"SELECT 1 {rows} LIMIT 1").num_rows)
 
 
+def format_deletable(allowed: Region, recomputable_from_us: int, erased_devices: Collection[str]) -> str:
+    """Return SQL that is true for the records whose rows may be deleted. Only an erasure removes frozen results."""
+    if not allowed:
+        return "false"
+    is_erased = f"list_contains({_format_texts(erased_devices)}, row_device)"
+    return f"{format_time_condition(allowed)} AND (row_time_us >= {recomputable_from_us} OR {is_erased})"
+
+
+def _format_texts(texts: Collection[str]) -> str:
+    return f"{quote_literal(msgspec.json.encode(list(texts)).decode())}::JSON::VARCHAR[]"
+
+
 def _select_texts(texts: Collection[str]) -> str:
-    return f"SELECT unnest({quote_literal(msgspec.json.encode(list(texts)).decode())}::JSON::VARCHAR[])"
+    return f"SELECT unnest({_format_texts(texts)})"

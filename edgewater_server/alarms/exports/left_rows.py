@@ -16,6 +16,7 @@ import pyarrow as pa
 from edgewater.text.plurals import count_of
 from edgewater_server.alarms.definition.config_types import ResultExport
 from edgewater_server.alarms.receivers.row_batch import Deletion
+from lake.devices.tombstones import TOMBSTONES_POSITION
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.row_regions import find_row_region
 from lake.transaction_log.regions import (
@@ -30,8 +31,9 @@ from lake.transaction_log.regions import (
 )
 
 from . import deletion_guards as guards
+from .erased_keys import list_erased_devices
 from .export_source import ExportSource, convert_changes
-from .key_queries import KeyQueries
+from .key_queries import KeyQueries, format_deletable
 from .row_keys import RowKey
 from .sent_records import HOLD_PREFIX, SENT_ROWS, Mark, SentRecords
 
@@ -105,19 +107,24 @@ class LeftRows:
         kept = clip_region(EVERYTHING, guards.find_cutoff_us(snapshot, source.table))
         deletable = _subtract(kept, guards.find_lost_region(snapshot, source.table))
         allowed = _subtract(deletable, doubtful)
+        recomputable_from_us = guards.find_recomputable_from_us(snapshot, source.table)
+        condition = format_deletable(allowed, recomputable_from_us, list_erased_devices(snapshot))
+
         region = intersect_regions(state.unchecked, allowed)
-        if region and queries.has_keys(region) and not self._end_rows(queries, region, allowed):
+        if region and queries.has_keys(region) and not self._end_rows(queries, region, condition):
             return []
+        self.problem = ""
 
         waiting = intersect_regions(intersect_regions(merge_spans((*state.unchecked, *state.due)), deletable), doubtful)
         state.due = merge_spans((*state.due, *region))
         state.unchecked = waiting if waiting and queries.has_keys(waiting) else ()
-        return self._find_due(queries, key, allowed, limit)
+        return self._find_due(queries, key, condition, limit)
 
     def _note_changes(self, source: ExportSource) -> None:
         snapshot, state = source.snapshot, self.state
         since = state.transaction if state.transaction is not None and state.transaction <= snapshot.transaction else 0
-        if source.is_view or (source.can_end and not since):
+        is_erased = snapshot.progress.get_transaction(*TOMBSTONES_POSITION) > since
+        if source.is_view or (source.can_end and (is_erased or not since)):
             changes = EVERYTHING
         else:
             journal = snapshot.journal if source.can_end else snapshot.deletions
@@ -151,14 +158,14 @@ class LeftRows:
         self.state.uncommitted = merge_spans((*self._doubtful, *provisional))
         return doubtful
 
-    def _end_rows(self, queries: KeyQueries, region: Region, allowed: Region) -> bool:
+    def _end_rows(self, queries: KeyQueries, region: Region, condition: str) -> bool:
         """End the rows that have left `region`. Return False if that needs a user's confirmation."""
         table, receiver, state = self._result.table, self._result.receiver, self.state
-        ends = queries.find_ends(region)
+        ends = queries.find_ends(region, condition=condition)
         count = sum(ends["keyed"].to_pylist())
         answers = [] if state.hold is None else queries.list_answers(state.hold)
         if answers:  # A new row has ended those that left at its time.
-            count += queries.find_left_keys(region, allowed, AFTER_ALL).num_rows
+            count += queries.find_left_keys(region, condition, AFTER_ALL).num_rows
         is_answered = Mark.RELEASED in answers or Mark.KEPT in answers
 
         if count > _UNCONFIRMED_MAX and not is_answered and (answers or queries.is_table_empty()):
@@ -172,23 +179,21 @@ class LeftRows:
             self._records.add_marks(table, receiver, pa.table({"id": [state.hold]}), Mark.RELEASED)
         self._records.add_marks(table, receiver, ends, Mark.ENDED)
         if Mark.KEPT in answers:
-            keys = queries.find_left_keys(region, allowed, AFTER_ALL)["row_key"].to_pylist()
+            keys = queries.find_left_keys(region, condition, AFTER_ALL)["row_key"].to_pylist()
             records = queries.find_deletions(region, keys)["records"].combine_chunks().flatten()
             self._records.add_marks(table, receiver, pa.Table.from_struct_array(records), Mark.COVERED)
         state.hold = None
-        self.problem = ""
         return True
 
-    def _find_due(self, queries: KeyQueries, key: RowKey, allowed: Region, limit: int) -> list[DueDeletion]:
+    def _find_due(self, queries: KeyQueries, key: RowKey, condition: str, limit: int) -> list[DueDeletion]:
         state = self.state
-        if not (intersect_regions(state.due, allowed) and queries.has_keys(state.due)):
+        if not (state.due and queries.has_keys(state.due)):
             state.due = ()
             return []
 
-        deletions: list[DueDeletion] = []
         count = limit
         while True:
-            left = queries.find_left_keys(state.due, allowed, count)
+            left = queries.find_left_keys(state.due, condition, count)
             deletions, unfinished = _confirm_deletions(queries, key, left, state.due)
             if deletions or left.num_rows < count:
                 break

@@ -100,11 +100,11 @@ class RowQueries:
         count: int = self._run(f"SELECT count(*) {self._select_unsent(region, sent_region)}")[0][0].as_py()
         return count
 
-    def find_ends(self, region: Region, times_us: list[int] | None = None) -> pa.Table:
+    def find_ends(self, region: Region, times_us: list[int] | None = None, condition: str = "true") -> pa.Table:
         """Return the records that end the copies which have left `region`, or only these times in it.
 
         The column `remaining` has the number of copies that are still there, and `keyed` that of the ending ones whose
-        key is known.
+        key is known. One of a row's records must fulfil `condition`.
         """
         at_times = "IS NOT NULL"
         if times_us is not None:
@@ -119,7 +119,7 @@ class RowQueries:
                 SELECT {RECORD_HASH} AS hash, max({RECORD_NUMBER}) AS highest, max(row_time_us) AS recorded_us,
                     max(if(answer = '{Mark.ENDED}', {RECORD_NUMBER}, 0)) AS ended, count(row_key) > 0 AS has_key
                 FROM ({self._select_records(region)}) WHERE table_name IS NOT NULL AND row_time_us {at_times}
-                GROUP BY hash
+                GROUP BY hash HAVING bool_or({condition})
             )
             LEFT JOIN ({copies}) USING (hash)
             WHERE highest - coalesce(copies, 0) > ended""")

@@ -1,9 +1,15 @@
-"""A receiver gets no row again whose record 0.9.0 has written, and it gets all later rows."""
+"""A receiver gets no row again whose record an earlier release has written, and it gets all later rows."""
 
 from edgewater_server.alarms.exports import result_export, unsent_rows
 from tests.compatibility.releases.behaviour_probes import Version
 from tests.component.edgewater_server.alarms.exports.test_row_queries import list_numbers, set_stock
-from tests.component.edgewater_server.alarms.exports.test_unsent_rows import EXPORT, NOW, list_sent, restart
+from tests.component.edgewater_server.alarms.exports.test_unsent_rows import (
+    EXPORT,
+    NOW,
+    list_sent,
+    read_messages,
+    restart,
+)
 from tests.component.edgewater_server.alarms.test_service import ME, AlarmSetup
 from tests.support.services.released import released_program
 
@@ -50,3 +56,21 @@ def test_upgrade_sends_nothing_old_and_then_every_copy_and_returning_row(tmp_pat
         restart(stack)
     assert list_sent(stack, "stock")[3:] == [8, 5, 2]
     assert list_numbers(stack)[3:] == [4, 2, 2]
+
+
+def test_export_of_0_10_keeps_its_ids_and_deletes_only_the_rows_that_leave_later(tmp_path):
+    (tmp_path / "edgewater.toml").write_text(EXPORT + ME.format(tmp_path / "told.jsonl"))
+    done = Version(released_program("12f93add")).run("-c", RUN_RELEASE, NOW.isoformat(), folder=tmp_path)
+    assert done.returncode == 0, done.stderr
+
+    stack = AlarmSetup(tmp_path, EXPORT)
+    earlier = read_messages(stack)
+    assert list_sent(stack, "stock") == [5, 2, 8, 8, 8]
+    restart(stack, passes=2)
+    assert read_messages(stack) == earlier
+
+    set_stock(stack, 8, 8, 8, 8)
+    restart(stack)
+    deletion, row = read_messages(stack)[5:]
+    assert (deletion["key"], deletion["row"]) == (earlier[1]["id"], None)
+    assert row["id"] == row["key"] == earlier[2]["id"] + "-4"

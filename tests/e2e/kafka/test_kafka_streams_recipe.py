@@ -115,11 +115,13 @@ class Shop:
         return [(message.key(), json.loads(message.value())) for message in messages]
 
     def wait_for_results(self):
-        """Wait until the last message of each key is right, and return all messages."""
+        """Wait until a copy that applies the messages is right, and return all messages."""
         messages = []
 
         def get_last_results():
-            return {key: (message["row"]["name"], message["row"]["total"]) for key, message in messages}
+            copy = {json.dumps(message["key"]): (key, message["row"]) for key, message in messages}
+            results = [(key, (row["name"], row["total"])) for key, row in copy.values() if row is not None]
+            return dict(results) if len(results) == len(dict(results)) else {}
 
         def is_complete():
             messages[:] = self.read_output()
