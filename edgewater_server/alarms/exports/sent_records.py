@@ -73,14 +73,12 @@ class SentRecords:
     Attributes:
         is_urgent: Whether the records must be committed before any further row is sent.
         has_refusals: Whether a receiver has refused one of the rows.
-        deletion_count: How many deletions have been answered since this object was made.
     """
 
     def __init__(self, recovered_offers: Sequence[pa.Table] = ()) -> None:
         self._parts: list[pa.Table] = []
         self._unsynced: list[pa.Table] = []
         self._count = 0
-        self.deletion_count = 0
         self._outcomes = Counter[tuple[str, Destination]]()
         self.is_urgent = False
         self.has_refusals = False

@@ -80,9 +80,8 @@ def test_key_is_deleted_once_and_only_when_no_row_has_it(tmp_path):
 def test_row_whose_outcome_a_kill_has_lost_is_deleted(tmp_path):
     stack = AlarmSetup(tmp_path, KEYED)
     export(stack, ("a", 1, 0))
-    transaction = stack.lake.snapshot().transaction
     export(stack, ("a", 1, 0), ("b", 1, 1))
-    assert stack.lake.snapshot().transaction == transaction + 1, "the export has not committed"
+    assert list_receivers(stack.lake.snapshot(), "b") == [], "the row is recorded only in the file"
 
     set_rows(stack, ("a", 1, 0))
     stack.process = stack.start_service()

@@ -21,9 +21,10 @@ def test_records_of_expired_rows_are_deleted_except_for_refusals(tmp_path):
 
         stack.process = stack.start_service()
         stack.process.run_once()
-        until(lambda: stack.lake.snapshot().rows("edgewater_sent") == 4, what="the deletion")
+        # The refusal stays, and so do the offer and the outcome of each row in the remaining file.
+        until(lambda: stack.lake.snapshot().rows("edgewater_sent") == 7, what="the deletion")
         delete_expired_records(stack.lake, "made")
-        assert stack.lake.snapshot().rows("edgewater_sent") == 4
+        assert stack.lake.snapshot().rows("edgewater_sent") == 7
         assert not stack.lake.snapshot().deletions.find_changes("edgewater_sent", 0)
 
         write(stack, 7, 0)
