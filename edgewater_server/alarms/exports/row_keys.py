@@ -11,6 +11,7 @@ import pyarrow as pa
 from edgewater.errors import RejectError
 from edgewater.settings.sections import suggest_name
 from edgewater_server.alarms.definition.config_types import ResultExport
+from lake.derived.time_expressions import read_count
 from lake.output.output_formats import list_json_columns
 from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 from lake.snapshots.saved_queries import parse_query
@@ -18,6 +19,8 @@ from lake.transaction_log.invalidations import find_time_axis
 
 from .export_source import ExportSource, find_query, is_aggregate
 from .sent_records import DEVICE_COLUMN, FIELDS_COLUMN, ID_COLUMN, KEY_COLUMN
+
+_NOT_VALUE = ("alias", "query_location", "query_location_length")
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,8 +111,8 @@ def _list_implied_groups(items: list[Node]) -> list[Node | None]:
 def _find_item(expression: Node, items: list[Node]) -> Node | None:
     """Return the item of the select list that has the value of a GROUP BY expression."""
     if expression["class"] == "CONSTANT":
-        position = expression["value"].get("value")
-        return items[position - 1] if isinstance(position, int) and 0 < position <= len(items) else None
+        position = read_count(expression) or 0
+        return items[position - 1] if 0 < position <= len(items) else None
 
     for item in items:
         if _strip_names(item) == _strip_names(expression):
@@ -153,7 +156,7 @@ def _strip_names(value: Any) -> Any:
     if isinstance(value, list):
         return [_strip_names(child) for child in value]
     if isinstance(value, dict):
-        return {name: _strip_names(child) for name, child in value.items() if name not in ("alias", "query_location")}
+        return {name: _strip_names(child) for name, child in value.items() if name not in _NOT_VALUE}
     return value
 
 

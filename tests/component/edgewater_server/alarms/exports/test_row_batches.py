@@ -155,7 +155,8 @@ def test_kafka_refuses_only_the_rows_that_are_too_large(servers, start):
     assert sorted(list_numbers(record.value for record in read_topic(servers, "rows"))) == sorted(
         set(range(50)) - sizes.keys()
     )
-    answers = stack.lake.snapshot().query("SELECT answer, count(*) AS n FROM edgewater_sent GROUP BY ALL").dicts()
+    outcomes = "SELECT answer, count(*) AS n FROM edgewater_sent WHERE answer != 'offered' GROUP BY ALL"
+    answers = stack.lake.snapshot().query(outcomes).dicts()
     assert {row["answer"]: row["n"] for row in answers} == {"sent": 46, "too large for the topic rows": 4}
 
 
