@@ -5,7 +5,7 @@ from functools import lru_cache
 from edgewater.errors import RejectError, quote_value
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
-from edgewater_server.alarms.exports.unsent_rows import build_export_query
+from edgewater_server.alarms.exports.row_queries import build_export_query
 from lake.names.references import Kind, Reference, list_query_references
 
 

@@ -8,7 +8,7 @@ from edgewater.settings.toml_file import TomlFile
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import AlarmRule, ResultExport
 from edgewater_server.alarms.evaluation.value_sources import explain_changing_rows
-from edgewater_server.alarms.exports.unsent_rows import build_export_query
+from edgewater_server.alarms.exports.row_queries import build_export_query
 from edgewater_server.alarms.rule_checks.rule_names import format_rule_setting
 from lake.names.checker import find_literal_patterns
 from lake.names.references import Kind, Reference, list_query_references
