@@ -34,14 +34,19 @@ def find_cutoff_us(snapshot: InternalSnapshot, table: str) -> int:
     return min(max(cutoffs), NO_TIME_US)
 
 
-def find_recomputable_from_us(snapshot: InternalSnapshot, table: str) -> int:
-    """Return the time from which the inputs are complete. A derived table that is built again lacks earlier results."""
+def find_recomputable_region(snapshot: InternalSnapshot, table: str) -> Region:
+    """Return the times of the results whose inputs are complete.
+
+    A derived table that is built again lacks the earlier ones. A view's row without a time may leave by expiry.
+    """
     horizons = [BEFORE_ALL]
     for reader in _list_readers(snapshot, table):
         entry = reader.entry
         plan = plan_in_snapshot(snapshot, entry.name, entry.select, entry.timezone)
         horizons.append(find_lost_horizon(plan, read_retentions(snapshot.progress, plan.tables)))
-    return min(max(horizons), NO_TIME_US)
+
+    is_expiring_view = table not in snapshot.tables and find_expired_before_us(snapshot, table) > 0
+    return clip_region(EVERYTHING, min(max(horizons), NO_TIME_US), NO_TIME_US if is_expiring_view else AFTER_ALL)
 
 
 def advise_on_view(snapshot: InternalSnapshot, table: str) -> str:

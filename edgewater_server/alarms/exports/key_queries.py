@@ -101,12 +101,13 @@ class KeyQueries(RowQueries):
         return bool(self._run(f"SELECT 1 {rows} LIMIT 1").num_rows)
 
 
-def format_deletable(allowed: Region, recomputable_from_us: int, erased_devices: Collection[str]) -> str:
+def format_deletable(allowed: Region, recomputable: Region, erased_devices: Collection[str]) -> str:
     """Return SQL that is true for the records whose rows may be deleted. Only an erasure removes frozen results."""
     if not allowed:
         return "false"
+    is_recomputable = format_time_condition(recomputable) if recomputable else "false"
     is_erased = f"list_contains({_format_texts(erased_devices)}, row_device)"
-    return f"{format_time_condition(allowed)} AND (row_time_us >= {recomputable_from_us} OR {is_erased})"
+    return f"{format_time_condition(allowed)} AND ({is_recomputable} OR {is_erased})"
 
 
 def _format_texts(texts: Collection[str]) -> str:

@@ -107,8 +107,8 @@ class LeftRows:
         kept = clip_region(EVERYTHING, guards.find_cutoff_us(snapshot, source.table))
         deletable = _subtract(kept, guards.find_lost_region(snapshot, source.table))
         allowed = _subtract(deletable, doubtful)
-        recomputable_from_us = guards.find_recomputable_from_us(snapshot, source.table)
-        condition = format_deletable(allowed, recomputable_from_us, list_erased_devices(snapshot))
+        recomputable = guards.find_recomputable_region(snapshot, source.table)
+        condition = format_deletable(allowed, recomputable, list_erased_devices(snapshot))
 
         region = intersect_regions(state.unchecked, allowed)
         if region and queries.has_keys(region) and not self._end_rows(queries, region, condition):
@@ -191,7 +191,7 @@ class LeftRows:
             state.due = ()
             return []
 
-        count = limit
+        count = limit + 1
         while True:
             left = queries.find_left_keys(state.due, condition, count)
             deletions, unfinished = _confirm_deletions(queries, key, left, state.due)

@@ -57,12 +57,13 @@ def test_rows_that_expire_while_the_service_is_stopped_are_reported_for_a_week(t
     write(stack, 8)
     expire(stack)
 
-    (notice,) = restart(stack, 0)
+    notice, *advice = restart(stack, 0)
+    assert ["of the view ages" in item["text"] for item in advice] == ([True] if table == "ages" else [])
     assert len(stack.told.read_text().splitlines()) == 1
     assert (notice["level"], notice["kind"]) == ("warning", "retention")
     assert notice["text"].startswith(f"[to.me] may lack rows of {table} from {NOW - timedelta(days=10):%Y-%m-%d %H:%M}")
-    assert restart(stack, -6) == [notice]
-    assert restart(stack, -8) == []
+    assert restart(stack, -6) == [notice, *advice]
+    assert restart(stack, -8) == advice
 
 
 def test_expiry_of_rows_that_were_sent_is_not_reported(tmp_path):
