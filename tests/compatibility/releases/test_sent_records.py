@@ -53,7 +53,7 @@ def test_upgrade_sends_nothing_old_and_then_every_copy_and_returning_row(tmp_pat
     # The 5 had left before the upgrade, and the 2 leaves after it.
     for values in ((8, 8, 8, 8), (5,), (2,)):
         set_stock(stack, *values)
-        restart(stack, passes=4 if values == (5,) else 1)  # Each scan deletes only one row.
+        restart(stack, passes=5 if values == (5,) else 1)  # Each scan deletes only one row.
     assert list_sent(stack, "stock")[3:] == [8, 5, 2]
     assert list_numbers(stack)[3:] == [4, 2, 2]
 
