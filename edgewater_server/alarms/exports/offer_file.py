@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 import pyarrow as pa
 
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.system.files.durable_files import sync_entry
 
 OFFERS_FILE = "offered-rows.jsonl"
@@ -33,6 +34,6 @@ def read_offers(path: Path) -> list[pa.Table]:
     """Return the records of each complete line. The rows of a line that a power loss has cut short were not sent."""
     parts = []
     for line in path.read_bytes().splitlines() if path.exists() else []:
-        with suppress(msgspec.DecodeError, UnicodeDecodeError):
+        with suppress(*DECODE_ERRORS):
             parts.append(pa.table(msgspec.json.decode(line, type=dict[str, list[str | int | None]])))
     return parts
