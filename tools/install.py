@@ -48,7 +48,7 @@ def install_versions(versions: str) -> None:
     """Install the newest or the lowest versions that pyproject.toml allows."""
     # The project comes last, so that no tool of the tests can move one of its dependencies.
     install_with_uv("--group=test")
-    install_with_uv("--upgrade", f"--resolution={_RESOLUTIONS[versions]}", "--editable=.[all,chat,telemetry]")
+    install_with_uv("--upgrade", f"--resolution={_RESOLUTIONS[versions]}", "--editable=.[all,chat,postgres,telemetry]")
 
 
 def main() -> int:
