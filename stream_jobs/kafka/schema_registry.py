@@ -1,10 +1,10 @@
-"""Talk to a schema registry by Confluent's REST protocol, and read the header that names a record's schema."""
+"""Talk to a schema registry by Confluent's REST protocol, and handle the header that names a record's schema."""
 
 import base64
 import ssl
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 from urllib.parse import quote
 
 import msgspec
@@ -59,6 +59,10 @@ class RegisteredSchema(msgspec.Struct, frozen=True):
     references: list[SchemaReference] | None = None
 
 
+class _Registration(msgspec.Struct):
+    id: Annotated[int, msgspec.Meta(ge=0, lt=2**32)]
+
+
 class _ErrorAnswer(msgspec.Struct):
     error_code: int = 0
     message: str | None = None
@@ -71,11 +75,20 @@ def read_schema_id(record: bytes) -> int | None:
     return int.from_bytes(record[1:HEADER_BYTES])
 
 
-class SchemaRegistry:
-    """A client whose calls block. They raise RegistryError, whose message never has the password."""
+def build_header(schema_id: int) -> bytes:
+    """Reverse `read_schema_id()`."""
+    return schema_id.to_bytes(HEADER_BYTES)
 
-    def __init__(self, settings: RegistrySettings) -> None:
+
+class SchemaRegistry:
+    """A client whose calls block. They raise RegistryError, whose message never has the password.
+
+    `service` is the one that needs the password, for the message if it is missing.
+    """
+
+    def __init__(self, settings: RegistrySettings, service: str = "mapping") -> None:
         self.settings = settings
+        self._service = service
         self._pool: urllib3.PoolManager | None = None
 
     def fetch_schema(self, schema_id: int, *, serialized: bool = False) -> RegisteredSchema:
@@ -90,13 +103,27 @@ class SchemaRegistry:
         # Old records may need a version that has been deleted since.
         return self._get_schema(path, serialized=serialized, deleted="true")
 
+    def register_schema(self, subject: str, avro_schema: str) -> int:
+        """Add a schema to `subject`, unless it is there already, and return its id."""
+        path = f"subjects/{quote(subject, safe='')}/versions"
+        return self._call("POST", path, _Registration, content=msgspec.json.encode({"schema": avro_schema})).id
+
+    def check_connection(self) -> None:
+        """Log in, and change nothing."""
+        self._call("GET", "subjects", list[str])
+
     def _get_schema(self, path: str, *, serialized: bool, **query: str) -> RegisteredSchema:
         if serialized:
             query["format"] = "serialized"
-        status, body = self._request("GET", path, query)
+        return self._call("GET", path, RegisteredSchema, query=query)
+
+    def _call[T](
+        self, method: str, path: str, answer: type[T], query: dict[str, str] | None = None, content: bytes | None = None
+    ) -> T:
+        status, body = self._request(method, path, query, content)
         try:
             if status == 200:
-                return msgspec.json.decode(body, type=RegisteredSchema)
+                return msgspec.json.decode(body, type=answer)
             error = msgspec.json.decode(body, type=_ErrorAnswer)
         except msgspec.DecodeError, UnicodeDecodeError:
             error = _ErrorAnswer(message="this is no answer of a schema registry")
@@ -106,17 +133,27 @@ class SchemaRegistry:
             raise UnknownSchemaError(problem)
         if status in (401, 403):
             raise RegistryError(f"{problem}; check registry_user and registry_password")
+        if status == 409:
+            raise RegistryError(
+                f"{problem}, because the schema is incompatible with an earlier one; give the columns their earlier "
+                f"types, or change the subject's compatibility: {quote_value(error.message or '')}"
+            )
         raise RegistryError(f"{problem}: {quote_value(error.message or '')}")
 
-    def _request(self, method: str, path: str, query: dict[str, str]) -> tuple[int, bytes]:
+    def _request(
+        self, method: str, path: str, query: dict[str, str] | None, content: bytes | None
+    ) -> tuple[int, bytes]:
         import urllib3
 
         url = f"{self.settings.url.rstrip('/')}/{path}"
         try:
             self._pool = self._pool or urllib3.PoolManager(timeout=TIMEOUT_S, ssl_context=self._create_tls_context())
             # Redirects are not followed, so that the password goes nowhere else.
+            headers = self._build_headers()
+            if content is not None:
+                headers["Content-Type"] = "application/vnd.schemaregistry.v1+json"
             response = self._pool.request(
-                method, url, fields=query, headers=self._build_headers(), retries=False, preload_content=False
+                method, url, body=content, fields=query, headers=headers, retries=False, preload_content=False
             )
             with response:
                 return response.status, response.read(_ANSWER_BYTES_MAX)
@@ -127,7 +164,7 @@ class SchemaRegistry:
     def _build_headers(self) -> dict[str, str]:
         headers = {"Accept": "application/vnd.schemaregistry.v1+json, application/json"}
         if self.settings.user:
-            password = resolve_secret(self.settings.password, self.settings.folder, "mapping")
+            password = resolve_secret(self.settings.password, self.settings.folder, self._service)
             login = base64.b64encode(f"{self.settings.user}:{password}".encode()).decode()
             headers["Authorization"] = f"Basic {login}"
         return headers

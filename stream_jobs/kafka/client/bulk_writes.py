@@ -23,11 +23,11 @@ _FILLING_LINGER_S = 1.0
 
 
 class Records(NamedTuple):
-    """Records as columns. `places` has each one's topic and partition."""
+    """Records as columns. `places` has each one's topic and partition, and a tombstone's value is None."""
 
     places: Sequence[tuple[str, int]]
     keys: Sequence[bytes | None]
-    values: Sequence[bytes]
+    values: Sequence[bytes | None]
     headers: Sequence[Headers]
 
 
@@ -106,7 +106,7 @@ class BulkWrite:
     def _measure(self, number: int) -> int:
         _, keys, values, headers = self._records
         header_bytes = sum(len(name) + len(value) for name, value in headers[number])
-        return len(keys[number] or b"") + len(values[number]) + header_bytes
+        return len(keys[number] or b"") + len(values[number] or b"") + header_bytes
 
     def _refuse(self, number: int) -> None:
         with self._changed:

@@ -27,7 +27,7 @@ _HEADER_BYTES = 61
 _LENGTH = slice(8, 12)
 _CODEC_BYTE = 22
 
-KeyedValue = tuple[bytes | None, bytes | bytearray]
+KeyedValue = tuple[bytes | None, bytes | bytearray | None]
 Headers = Sequence[tuple[str, bytes]]
 
 RunCallback = Callable[[int, int, int, int, Exception | None], None]

@@ -78,6 +78,8 @@ class FakeRegistry:
                 return 200, self._format(int(schema_id), url.query)
             case ["schemas", "ids", _]:
                 return 404, {"error_code": 40403, "message": "Schema not found"}
+            case ["subjects"]:
+                return 200, list(self._versions)
             case ["associations", *_]:
                 return 200, []
         return 404, {"error_code": 40401, "message": "Subject not found"}
