@@ -174,7 +174,8 @@ class AlarmConfig:
 
     def _expand_pattern(self, pattern: str, rule: str, named: tuple[str, ...]) -> list[str]:
         """Return the receivers that match. Calls act on machines, so a rule has to name them."""
-        matches = list(filter(make_matcher((pattern,)), self.receivers))
+        candidates = [name for name, receiver in self.receivers.items() if not receiver.is_table_copy]
+        matches = list(filter(make_matcher((pattern,)), candidates))
         is_for_customers = any(self.receivers[name].selector for name in matches)
         unlimited = [name for name in matches if self.receivers[name].selector is None and name not in named]
 
@@ -236,6 +237,10 @@ class AlarmConfig:
     def _parse_rule(self, table: TomlTable, controls: ControlParser) -> AlarmRule:
         if not (name := table.text("name")):
             table.fail('this alarm has no name; write name = "..."')
+
+        for receiver in table.texts("to"):
+            if receiver in self.receivers and self.receivers[receiver].is_table_copy:
+                table.fail(f"{receiver} accepts the rows of a table, not alarms; add another receiver for those", "to")
 
         condition = parse_condition(table)
         needs_receivers = "to" in table or not ("set" in table or "force" in table)

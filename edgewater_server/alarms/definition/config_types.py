@@ -13,11 +13,13 @@ from edgewater.text.tables import escape_text
 from lake.devices.reading_settings import ReadingKind, get_reading_kind, get_reading_setting
 from lake.devices.selector import ALL, Selector
 from lake.query.macros.series_spans import UNAVAILABLE_TEXTS
+from stream_jobs.kafka.schema_registry import RegistrySettings
 
 from .id_values import is_among
 from .schedules import WeeklySchedule
 
 FIELD = re.compile(r"\{([\w.]+)\}")
+POSTGRES_NAME_BYTES_MAX = 63
 _FIELD_CHARACTERS_MAX = 200
 
 ControlValue = str | float
@@ -192,7 +194,7 @@ class AlarmRule:
 
 
 if TYPE_CHECKING:
-    ReceiverKind = Literal["mail", "chat", "http", "mqtt", "kafka", "file", "python"]
+    ReceiverKind = Literal["mail", "chat", "http", "mqtt", "kafka", "file", "python", "postgres"]
 else:
     # msgspec would enforce a Literal, and one kind of a later release would make all stored receivers unreadable.
     ReceiverKind = str
@@ -244,6 +246,12 @@ class Receiver:
     sasl: str = ""
     project: ProjectPaths | None = None
     """Set for a Kafka receiver without `server`, which writes to the project's log."""
+    format: str = ""
+    """`flat` or `avro`, if the records of a Kafka receiver have only a row's columns."""
+    registry: RegistrySettings | None = None
+    """Set with the format `avro`."""
+    table: str = ""
+    """The table of a PostgreSQL receiver, as `name` or `schema.name`."""
     mail: Mapping[str, str] = field(default_factory=dict)
     """For a mail receiver, the section `[mail]`, and the `timezone` and `console_url` for the mail's text."""
     folder: str = ""
@@ -255,6 +263,11 @@ class Receiver:
     def is_person(self) -> bool:
         """True for mail and chat. Their notifications are combined into one message."""
         return self.kind in ("mail", "chat")
+
+    @property
+    def is_table_copy(self) -> bool:
+        """True for PostgreSQL, and for Kafka with a `format`. They take the rows of one table, and no alarms."""
+        return self.kind == "postgres" or bool(self.format)
 
 
 @dataclass(frozen=True, slots=True)

@@ -64,9 +64,12 @@ RECEIVER_KINDS = {
     "the extra `chat`.",
     "http": "A URL that gets each message as JSON. `https://user:password@host/` gives basic authentication.",
     "mqtt": "A topic such as `plant/{device}/alarm`, which gets the JSON.",
-    "kafka": "A topic that gets the JSON, with the device as key.",
+    "kafka": "A topic that gets the JSON, with the device as key. An export's written `key`, or a `format`, gives "
+    "[its records another key](alarms.md#kafka-records).",
     "file": "A file that gets each message as a line of JSON.",
-    "python": "A function such as `to_postgres.py:store`. It gets a list of messages, and is retried if it raises.",
+    "python": "A function such as `tickets.py:store`. It gets a list of messages, and is retried if it raises.",
+    "postgres": 'The address of a database that gets [a copy of one table](../receivers.md#postgresql), as `"env:NAME"` '
+    'or `"file:PATH"`. It needs `table`, and the extra `postgres`.',
 }
 """The keys that say where a receiver's messages go. A receiver has one of them, or `call`."""
 
@@ -98,6 +101,14 @@ RECEIVER_OPTIONS = {
     "over": 'The retained command, such as `"OFF"`, for when no alarm is open.',
     "tls": "Whether to use TLS. The default is `true` with a login or certificates.",
     "sasl": '`"PLAIN"` (the default), `"SCRAM-SHA-256"` or `"SCRAM-SHA-512"`.',
+    "format": 'With `"flat"` (JSON) or `"avro"`, [a record](alarms.md#kafka-records) has only the columns of a row. '
+    "The receiver then takes one table, and no alarms.",
+    "schema_registry": "Required for Avro. The URL of a schema registry with Confluent's protocol.",
+    "registry_user": "The user name at that registry.",
+    "registry_password": 'That user\'s password, as `"env:NAME"` or `"file:PATH"`.',
+    "registry_ca_file": "Like `ca_file`, for that registry.",
+    "registry_identity": "Like `identity`, for that registry.",
+    "table": "Required. The table in PostgreSQL, as `name` or `schema.name`. Capital letters count.",
     **BROKER_KEYS,
 }
 

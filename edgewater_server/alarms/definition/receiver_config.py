@@ -20,10 +20,11 @@ from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_table import TomlTable
 from lake.devices.selector import SELECTOR_KEYS, Selector, read_selector
 from stream_jobs.jobs.loader import load_module
+from stream_jobs.kafka.registry_config import REGISTRY_OPTIONS, parse_registry
 
 from .addresses import parse_mail_server, parse_web_address
 from .call_receiver import CallReceiver, parse_call_receiver
-from .config_types import FIELD, ProjectPaths, Receiver, ReceiverKind, parse_seconds
+from .config_types import FIELD, POSTGRES_NAME_BYTES_MAX, ProjectPaths, Receiver, ReceiverKind, parse_seconds
 from .keys import BROKER_KEYS, CALL_KEYS, MAIL_KEYS, RECEIVER_KINDS, RECEIVER_OPTIONS, RESULT_KEYS
 from .message_fields import FIELDS
 from .schedules import WeeklySchedule
@@ -34,9 +35,10 @@ _KEYS_BY_KIND: dict[ReceiverKind, tuple[str, ...]] = {
     "chat": ("quiet",),
     "http": ("json", "headers", *_TLS_KEYS),
     "mqtt": ("json", "text", "over", *BROKER_KEYS),
-    "kafka": ("json", "tls", "sasl", *BROKER_KEYS),
+    "kafka": ("json", "tls", "sasl", "format", "schema_registry", *REGISTRY_OPTIONS, *BROKER_KEYS),
     "file": ("json",),
     "python": ("json",),
+    "postgres": ("table",),
 }
 _COMMON_KEYS = ("per_hour", "keep", "secret", "built_in", *SELECTOR_KEYS)
 _KEYS = (*RECEIVER_KINDS, *RECEIVER_OPTIONS)
@@ -74,7 +76,11 @@ class ReceiverParser:
         self._mail_context = mail_context
         self._project = project
         self._parse_schedule = parse_schedule
-        self._exported = {name for table in top.tables("results", tuple(RESULT_KEYS)) for name in table.texts("to")}
+        self._exported: dict[str, set[str]] = {}
+        """The tables that each receiver gets."""
+        for export in top.tables("results", tuple(RESULT_KEYS)):
+            for name in export.texts("to"):
+                self._exported.setdefault(name, set()).add(str(export.values.get("table", "")).lower())
         self._mail = top.table("mail")
         with skip_on_error():
             _parse_secret_reference(top.table("mail", tuple(MAIL_KEYS)), "password")
@@ -158,10 +164,27 @@ class ReceiverParser:
             "mail": lambda: self._parse_mail(table),
             "http": lambda: self._parse_webhook(table, has_rows=name in self._exported),
             "mqtt": lambda: self._parse_mqtt(table),
-            "kafka": lambda: self._parse_kafka(table),
+            "kafka": lambda: self._parse_kafka(table) | self._parse_format(table),
             "python": lambda: self._parse_python(table),
+            "postgres": lambda: _parse_postgres(table),
         }
-        return Receiver(name, kind, **common | parsers.get(kind, dict)())
+        receiver = Receiver(name, kind, **common | parsers.get(kind, dict)())
+        if receiver.is_table_copy:
+            self._check_table_copy(name, table)
+        return receiver
+
+    def _check_table_copy(self, name: str, table: TomlTable) -> None:
+        cause = "postgres" if "postgres" in table else "format"
+        for key in ("json", "per_hour"):
+            if key in table:
+                table.fail(f"{key} cannot be used with {cause}", key)
+
+        # Two tables may have the same key, and would then overwrite and delete each other's rows.
+        exported = sorted(self._exported.get(name, ()))
+        if len(exported) > 1:
+            table.fail(
+                f"with {cause}, {name} takes one table, but gets {' and '.join(exported)}; add a receiver", cause
+            )
 
     def _parse_mail(self, table: TomlTable) -> dict[str, Any]:
         mail = self._mail
@@ -221,11 +244,20 @@ class ReceiverParser:
         sasl = table.text("sasl", "PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
         return {"tls": tls, "sasl": sasl, **self._parse_login(table)}
 
+    def _parse_format(self, table: TomlTable) -> dict[str, Any]:
+        name = table.text("format", "flat", "avro") if "format" in table else ""
+        registry = parse_registry(table, self._folder)
+        if name == "avro" and registry is None:
+            table.fail('Avro needs schema_registry = "URL"', "format")
+        if name != "avro" and registry is not None:
+            table.fail('schema_registry is for format = "avro"', "schema_registry")
+        return {"format": name, "registry": registry}
+
     def _parse_python(self, table: TomlTable) -> dict[str, Any]:
         targets = table.texts("python")
         file, _, name = targets[0].rpartition(":") if len(targets) == 1 else ("", "", "")
         if not file:
-            table.fail('write the file and its function: python = "to_postgres.py:store"', "python")
+            table.fail('write the file and its function: python = "tickets.py:store"', "python")
         with table.errors_at("python"):
             function = getattr(load_module(self._folder / file), name, None)
         if not callable(function):
@@ -247,6 +279,22 @@ class ReceiverParser:
             if path := table.text(key):
                 paths[key] = str(self._folder.absolute() / Path(path).expanduser())
         return paths
+
+
+def _parse_postgres(table: TomlTable) -> dict[str, Any]:
+    if not all(address.startswith(SECRET_PREFIXES) for address in table.texts("postgres")):
+        table.fail(f"the address of postgres {_PLAIN_TEXT_ERROR}", "postgres")
+    if "table" not in table:
+        table.fail('postgres needs table = "..."', "postgres")
+
+    name = table.text("table")
+    parts = name.split(".")
+    if len(parts) > 2 or not all(parts) or not name.isprintable():
+        table.fail(f'table is {quote_value(name)}; write "name" or "schema.name"', "table")
+    # PostgreSQL would cut a longer name, so two receivers might share a table.
+    if (size := max(len(part.encode()) for part in parts)) > POSTGRES_NAME_BYTES_MAX:
+        table.fail(f"the name in table has {size} bytes, and PostgreSQL allows {POSTGRES_NAME_BYTES_MAX}", "table")
+    return {"table": name}
 
 
 def _parse_selector(table: TomlTable) -> Selector | None:

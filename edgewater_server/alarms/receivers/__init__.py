@@ -9,6 +9,9 @@ webhook.py          posts each message
 mqtt.py, kafka.py   connect to a broker
 row_batch.py        holds many exported rows in one message, and encodes them
 mqtt_rows.py, kafka_rows.py   publish such a batch, and any other message as a batch of one
+kafka_formats.py    encodes rows as flat JSON or Avro
+postgres.py         applies a batch to a table in PostgreSQL
+postgres_columns.py chooses that table's types
 kept_connection.py  keeps a producer open between batches
 project_log.py      finds the log for a Kafka receiver without a server
 file.py             appends each message as a line
@@ -26,12 +29,13 @@ function must enforce its own timeout.
 import importlib
 import itertools
 from collections.abc import Callable, Iterator, Sequence
+from types import ModuleType
 
 from edgewater_server.alarms.definition.config_types import Receiver
 
 from .notification import SENT, Notification, Outcome
 
-__all__ = ["Transport", "deliver"]
+__all__ = ["Transport", "check_connection", "deliver"]
 
 Transport = Callable[[Receiver, Sequence[Notification]], Iterator[Outcome]]
 """A function like `deliver`. Each protocol's module has one named `send`."""
@@ -45,7 +49,7 @@ def deliver(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Ou
     After UnconfirmedError, the first of them may have arrived, or all of them if they were combined into one text.
     A batch of rows has an answer for each row, and may have pending ones even after its outcome.
     """
-    module = importlib.import_module(f".{_MODULE_NAMES.get(receiver.kind, receiver.kind)}", __name__)
+    module = _import_protocol(receiver)
     for is_single, group in itertools.groupby(messages, key=lambda message: message.rows is None):
         if is_single:
             yield from module.send(receiver, list(group))
@@ -54,3 +58,12 @@ def deliver(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Ou
         for message in group:
             module.send_rows(receiver, message.rows, message.made_at)
             yield SENT
+
+
+def check_connection(receiver: Receiver) -> None:
+    """Connect to the one address of `receiver`, and send nothing. Raise as `deliver()` does if that fails."""
+    _import_protocol(receiver).check_connection(receiver)
+
+
+def _import_protocol(receiver: Receiver) -> ModuleType:
+    return importlib.import_module(f".{_MODULE_NAMES.get(receiver.kind, receiver.kind)}", __name__)

@@ -71,7 +71,7 @@ def _make_label(kind: ReceiverKind, place: str) -> str:
 
 def get_address(settings: Receiver) -> object:
     """Return the settings that decide where a message arrives. An edit of any other setting applies at once."""
-    return settings.kind, settings.places, settings.server, bool(settings.over)
+    return settings.kind, settings.places, settings.server, bool(settings.over), settings.table
 
 
 def encode_schedule(schedule: WeeklySchedule) -> list[object]:

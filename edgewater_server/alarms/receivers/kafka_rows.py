@@ -1,5 +1,8 @@
 """Write to Kafka through an idempotent producer. A single message is a batch of one.
 
+A record's key is its device. With a written `key` or a `format`, it is the key of the exported row, and a deletion is a
+tombstone. Under the device, a tombstone would delete all of that device's rows from a compacted topic.
+
 The producer of exported rows stays open for the next batch.
 """
 
@@ -7,11 +10,12 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import StopError
 from edgewater.protocol.names import KEY_PREFIX, device_to_key
-from edgewater_server.alarms.definition.config_types import Receiver, fill_template, sanitize_field
+from edgewater_server.alarms.definition.config_types import FIELD, Receiver, fill_template, sanitize_field
 from stream_jobs.kafka.client.bulk_writes import (
     BulkWrite,
     Records,
@@ -20,6 +24,7 @@ from stream_jobs.kafka.client.bulk_writes import (
     close_producer,
 )
 from stream_jobs.kafka.client.kafka_python import kafka_errors
+from stream_jobs.kafka.schema_registry import SchemaRegistry
 
 from .failures import TIMEOUT_S, UnconfirmedError
 from .kafka import connect, describe_connection
@@ -27,7 +32,8 @@ from .notification import SENT, Notification, Outcome
 from .payloads import build_payload
 
 if TYPE_CHECKING:  # A command that only sends a test message does not need pyarrow.
-    from .row_batch import RowBatch
+    from .kafka_formats import RowEncoder
+    from .row_batch import Chunk, RowBatch
 
 _UNSAFE_IN_TOPIC = re.compile(r"[^a-zA-Z0-9._-]")
 
@@ -47,9 +53,10 @@ def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outco
     try:
         for message in messages:
             topic = _format_topic(receiver.places[0], message.fields)
-            payload = build_payload(receiver, message)
+            key = message.row_key.encode() if message.is_key_written else _encode_device(message.fields["device"])
+            payload = None if message.is_key_written and message.is_deletion else build_payload(receiver, message)
             try:
-                (answer,), _ = writer.write([topic], [message.fields["device"]], [message.id], [payload], {})
+                (answer,), _ = writer.write([topic], [key], [message.id], [payload], {})
                 writer.check_write()
             except _TopicError as error:
                 if message.through is not None or topic == receiver.places[0]:
@@ -64,14 +71,23 @@ def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outco
 
 def send_rows(receiver: Receiver, batch: RowBatch, made_at: datetime) -> None:
     """Write pending rows, and record their answers. Raise if Kafka fails."""
-    settings = describe_connection(receiver)
-    writer = _Writer(receiver, batch.connection.take(settings))
+    settings = describe_connection(receiver), receiver.format, receiver.registry
+    writer = batch.connection.take(settings) or _Writer(receiver)
+    has_row_keys = batch.is_key_written or bool(receiver.format)
     refused_bytes: dict[str, int] = {}
     try:
         for chunk in batch.iter_chunks(made_at):
             topics = chunk.format_topics(receiver.places[0], _format_topic)
-            payloads = chunk.encode_payloads(receiver)
-            answers, places = writer.write(topics, chunk.format_column("device"), chunk.ids, payloads, refused_bytes)
+            values: Sequence[bytes | None]
+            if has_row_keys and chunk.is_deletion:
+                values = [None] * len(topics)
+            elif receiver.format:
+                values = writer.encoder.encode(chunk, topics)
+            else:
+                values = chunk.encode_payloads(receiver)
+
+            keys = [key.encode() for key in chunk.keys] if has_row_keys else _encode_devices(chunk)
+            answers, places = writer.write(topics, keys, chunk.ids, values, refused_bytes)
             batch.record_answers(answers, places)
             writer.check_write()
     except BaseException:
@@ -79,27 +95,58 @@ def send_rows(receiver: Receiver, batch: RowBatch, made_at: datetime) -> None:
         raise
 
     if writer.producer is not None:
-        batch.connection.keep(writer.producer, settings, close_producer)
+        batch.connection.keep(writer, settings, _Writer.close)
+
+
+def check_connection(receiver: Receiver) -> None:
+    """Log in at Kafka and at the schema registry, and look for the topic. Write nothing, and raise if that fails."""
+    producer = connect(receiver)
+    try:
+        if not FIELD.search(receiver.places[0]):
+            _count_partitions(producer, [receiver.places[0]])
+    finally:
+        close_producer(producer)
+
+    if receiver.registry is not None:
+        SchemaRegistry(receiver.registry, "alarms").check_connection()
+
+
+def _encode_device(device: str) -> bytes | None:
+    """Return the key that `device` stands for. The rows of records without a key leave without one."""
+    return None if device == KEY_PREFIX else device_to_key(device)
+
+
+def _encode_devices(chunk: Chunk) -> list[bytes | None]:
+    devices = chunk.format_column("device")
+    keys_by_device = {device: _encode_device(device) for device in set(devices)}
+    return [keys_by_device[device] for device in devices]
 
 
 class _Writer:
-    """Holds the producer of one attempt, and replaces it after an error, which it would repeat for further records."""
+    """Holds a producer, and replaces it after an error, which it would repeat for further records."""
 
-    def __init__(self, receiver: Receiver, producer: Any = None) -> None:
+    def __init__(self, receiver: Receiver) -> None:
         self._receiver = receiver
         self._error: Exception | None = None
         self._failed_topic = ""
-        self.producer = producer
+        self.producer: Any = None
+
+    @cached_property
+    def encoder(self) -> RowEncoder:
+        """Lives as long as the producer, so that the registry is not asked for each batch."""
+        from .kafka_formats import RowEncoder
+
+        return RowEncoder(self._receiver)
 
     def write(
         self,
         topics: list[str],
-        devices: list[str],
+        keys: Sequence[bytes | None],
         ids: list[str],
-        payloads: list[bytes],
+        payloads: Sequence[bytes | None],
         refused_bytes: dict[str, int],
     ) -> tuple[list[str | None], list[tuple[str, int]]]:
-        """Write records with the device as their key. Call `check_write()` next. `refused_bytes` is as in BulkWrite.
+        """Write records. Call `check_write()` next. `refused_bytes` is as in BulkWrite.
 
         Return the answers, with None for a failure, and the topics and partitions. They end before the first record
         with a missing topic. Raise _TopicError if that is the first of all.
@@ -108,14 +155,12 @@ class _Writer:
         partition_counts = _count_partitions(self.producer, topics)
         count = next((number for number, topic in enumerate(topics) if topic not in partition_counts), len(topics))
 
-        keys_by_device = {device: device_to_key(device) for device in set(devices)}
-        keys = [keys_by_device[device] for device in devices[:count]]
-        places = _choose_places(topics[:count], keys, partition_counts)
+        # The records without a key share a partition, which keeps their order.
+        hashed_keys = [KEY_PREFIX.encode() if key is None else key for key in keys[:count]]
+        places = _choose_places(topics[:count], hashed_keys, partition_counts)
         headers = [(("id", record_id.encode()),) for record_id in ids[:count]]
 
-        # The rows of records without a key leave without one. They share a partition, which keeps their order.
-        sent_keys = [None if device == KEY_PREFIX else key for device, key in zip(devices, keys, strict=False)]
-        write = BulkWrite(self.producer, Records(places, sent_keys, payloads[:count], headers), refused_bytes)
+        write = BulkWrite(self.producer, Records(places, keys[:count], payloads[:count], headers), refused_bytes)
         write.run(TIMEOUT_S)
         self._error = write.error
         self._failed_topic = write.failed_topic
