@@ -35,7 +35,7 @@ _CHUNK_BYTES_MAX = 1_000_000
 
 def takes_batches(receiver: Receiver) -> bool:
     """Return True if the receiver gets its rows as a RowBatch. `per_hour` counts attempts, so their size stays."""
-    return receiver.kind in ("kafka", "mqtt") and not (receiver.per_hour or receiver.text or receiver.over)
+    return receiver.kind in ("kafka", "mqtt", "postgres") and not (receiver.per_hour or receiver.text or receiver.over)
 
 
 class Deletion(NamedTuple):
