@@ -31,6 +31,8 @@ IMPORTERS_MAX = {
     # The codec of the embedded log, and the one client.
     "kafka": {"stream_jobs": 1, "edgewater_server": 1},
     "paho": {"edgewater": 1, "edge_agent": 1, "stream_jobs": 1},
+    # The extra `postgres`.
+    "psycopg": {"edgewater_server": 1},
     # The usage of processes; the owner of a port, the audit of running services, and the machine's addresses.
     "psutil": {"stream_jobs": 1, "edgewater_server": 3},
     # Webhooks of alarms.

@@ -68,8 +68,8 @@ RECEIVER_KINDS = {
     "[its records another key](alarms.md#kafka-records).",
     "file": "A file that gets each message as a line of JSON.",
     "python": "A function such as `tickets.py:store`. It gets a list of messages, and is retried if it raises.",
-    "postgres": 'The address of a database that gets [a copy of one table](../receivers.md#postgresql), as `"env:NAME"` '
-    'or `"file:PATH"`. It needs `table`, and the extra `postgres`.',
+    "postgres": "The address of a database that gets [a copy of one table](../receivers.md#postgresql), as "
+    '`"env:NAME"` or `"file:PATH"`. It needs `table`, and the extra `postgres`.',
 }
 """The keys that say where a receiver's messages go. A receiver has one of them, or `call`."""
 

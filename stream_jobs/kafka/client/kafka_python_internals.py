@@ -27,7 +27,7 @@ _HEADER_BYTES = 61
 _LENGTH = slice(8, 12)
 _CODEC_BYTE = 22
 
-KeyedValue = tuple[bytes | None, bytes | bytearray | None]
+KeyedValue = tuple[bytes | None, bytes | bytearray]
 Headers = Sequence[tuple[str, bytes]]
 
 RunCallback = Callable[[int, int, int, int, Exception | None], None]
@@ -82,7 +82,7 @@ class _RecordFuture(msgspec.Struct, gc=False):
 def extend_open_batch(
     producer: Any,
     topic_partition: tuple[str, int],
-    records: Sequence[KeyedValue],
+    records: Sequence[tuple[bytes | None, bytes | bytearray | None]],
     start: int,
     done: RunCallback,
     translate_error: _ErrorTranslator,
