@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from datetime import datetime
+from typing import Any
 
 import pyarrow as pa
 
@@ -100,9 +101,9 @@ def _connect(receiver: Receiver) -> Iterator[psycopg.Connection]:
     if not options:  # Without any, libpq would choose a database of this machine.
         raise StopError(f"{place} is not an address such as postgresql://user:password@host/database")
 
-    conninfo = psycopg.conninfo.make_conninfo(**_CONNECTION_DEFAULTS | options | {"client_encoding": "UTF8"})
+    settings: dict[str, Any] = {**_CONNECTION_DEFAULTS, **options, "client_encoding": "UTF8"}
     try:
-        connection = psycopg.connect(conninfo, autocommit=True, prepare_threshold=None)
+        connection = psycopg.connect(autocommit=True, prepare_threshold=None, **settings)
     except psycopg.Error as error:
         reason = str(error).partition("\n")[0].rpartition("failed: ")[2].removeprefix("FATAL:").strip()
         raise StopError(f"cannot connect to PostgreSQL: {_QUOTED.sub('...', reason)}") from None

@@ -1,7 +1,9 @@
-"""Test alarm receivers against real MQTT, Kafka and PostgreSQL servers."""
+"""Test alarm receivers against real MQTT and Kafka servers, and the manual's Python receiver."""
 
 import json
+import sqlite3
 import subprocess
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +20,6 @@ from tests.support.processes import ROOT
 from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.services.mqtt_client import MqttClient
-from tests.support.services.postgres import Postgres
 from tests.support.services.receivers import export, load_receiver, message, send, trial
 from tests.support.wait import DEADLINE_S, until
 
@@ -107,23 +108,13 @@ def test_delivery_to_an_unreachable_server_raises(tmp_path: Path, receiver: str)
         sent(found, "raised")
 
 
-def test_documented_postgresql_receiver_stores_a_repeated_message_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    requires("postgresql")
-    import psycopg
+def test_documented_python_receiver_stores_a_repeated_message_once(tmp_path: Path) -> None:
+    (tmp_path / "tickets.py").write_text(fenced("tickets.py"))
+    found = load_receiver(tmp_path, 'python = "tickets.py:store"')
+    sent(found, "raised")
+    assert sent(found, "raised", "ended") == ["sent", "sent"]
 
-    (tmp_path / "to_postgres.py").write_text(fenced("to_postgres.py"))
-    with Postgres() as server:
-        monkeypatch.setenv("PLANT_DB", server.url)
-        found = load_receiver(tmp_path, 'python = "to_postgres.py:store"')
-        with pytest.raises(EdgewaterError, match='relation "alarms" does not exist'):
-            sent(found, "raised")
-        with psycopg.connect(server.url) as database:
-            database.execute(fenced("alarms.sql"))
-        sent(found, "raised")
-        assert sent(found, "raised", "ended") == ["sent", "sent"]
-        with psycopg.connect(server.url) as database:
-            rows = database.execute("SELECT id, event, device, text FROM alarms ORDER BY id DESC").fetchall()
+    with closing(sqlite3.connect(tmp_path / "tickets.db")) as database:
+        rows = database.execute("SELECT id, event, device, text FROM tickets ORDER BY id DESC").fetchall()
     text = "it's silent; DROP TABLE alarms"
     assert rows == [("1-raised", "raised", "hall/2", text), ("1-ended", "ended", "hall/2", text)]

@@ -12,7 +12,9 @@ from typing import NamedTuple
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from confluent_kafka.serialization import MessageField
+from confluent_kafka.schema_registry import SchemaRegistryClient
+from confluent_kafka.schema_registry.avro import AvroDeserializer
+from confluent_kafka.serialization import MessageField, SerializationContext
 
 import lake
 from tests.support.data.serializers import create_avro_writer, record_schema
@@ -35,6 +37,14 @@ class Record(NamedTuple):
     key: bytes
     value: dict | None
     time_ms: int
+
+
+def read_messages(settings, topic, partition_count):
+    partitions = [TopicPartition(topic, number, 0) for number in range(partition_count)]
+    with closing(Consumer({**settings, "group.id": topic, "fetch.wait.max.ms": 10})) as consumer:
+        count = sum(consumer.get_watermark_offsets(partition, DEADLINE_S)[1] for partition in partitions)
+        consumer.assign(partitions)
+        return [consumer.poll(DEADLINE_S) for _ in range(count)]
 
 
 class Shop:
@@ -106,12 +116,7 @@ class Shop:
 
     def read_output(self):
         """Return the key and the JSON of each message in the output, in the order of each partition."""
-        topic = self.topics["enriched-orders"]
-        partitions = [TopicPartition(topic, number, 0) for number in range(PARTITIONS["enriched-orders"])]
-        with closing(Consumer({**self._settings, "group.id": topic, "fetch.wait.max.ms": 10})) as consumer:
-            count = sum(consumer.get_watermark_offsets(partition, DEADLINE_S)[1] for partition in partitions)
-            consumer.assign(partitions)
-            messages = [consumer.poll(DEADLINE_S) for _ in range(count)]
+        messages = read_messages(self._settings, self.topics["enriched-orders"], PARTITIONS["enriched-orders"])
         return [(message.key(), json.loads(message.value())) for message in messages]
 
     def wait_for_results(self):
@@ -212,7 +217,8 @@ class Checkout:
 
     def __init__(self, servers, registry_url):
         prefix = uuid.uuid4().hex[:8]
-        self.topics = {name: f"{prefix}-{name}" for name in ("purchases", "payments")}
+        self.topics = {name: f"{prefix}-{name}" for name in ("purchases", "payments", "unpaid")}
+        self._servers = servers
         self._url = registry_url
         self._producer = Producer({"bootstrap.servers": servers, "log_level": 0, "enable.idempotence": True})
         admin = AdminClient({"bootstrap.servers": servers, "log_level": 0})
@@ -244,6 +250,16 @@ class Checkout:
 
     def flush(self):
         assert self._producer.flush(DEADLINE_S) == 0
+
+    def read_unpaid(self):
+        """Return the last value of each key in the output, as Confluent's deserializer reads it."""
+        topic = self.topics["unpaid"]
+        deserialize = AvroDeserializer(
+            SchemaRegistryClient({"url": self._url}), conf={"subject.name.strategy.type": "TOPIC"}
+        )
+        context = SerializationContext(topic, MessageField.VALUE)
+        messages = read_messages({"bootstrap.servers": self._servers, "log_level": 0}, topic, 2)
+        return {message.key(): deserialize(message.value(), context) for message in messages}
 
 
 @pytest.fixture(params=["fake", pytest.param("apicurio", marks=pytest.mark.extended)])
@@ -315,3 +331,7 @@ def test_avro_purchases_without_a_timely_payment_are_found_across_a_restart_and_
     assert select(up, "SELECT id, op, amount, coupon FROM purchases ORDER BY ts") == expected
     assert select(up, "SELECT id, amount FROM unpaid ORDER BY id") == unpaid
     assert (count_rows(up, "payments"), count_rows(up, "dead_letters")) == (46, 0)
+
+    until(lambda: len(checkout.read_unpaid()) >= len(unpaid), what="the exported purchases", poll_s=0.3)
+    exported = {key: (row["id"], row["amount"]) for key, row in checkout.read_unpaid().items()}
+    assert exported == {b'{"id":%d}' % number: (number, amount) for number, amount in unpaid}

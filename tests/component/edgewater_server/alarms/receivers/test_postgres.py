@@ -14,9 +14,14 @@ import pytest
 
 from edgewater.errors import StopError
 from edgewater_server.alarms.receivers import check_connection, postgres
+from lake.user_transactions.transaction import transact
+from tests.component.edgewater_server.alarms.test_service import AlarmSetup
+from tests.support.pages import blocks_of
+from tests.support.processes import ROOT
 from tests.support.required import requires
 from tests.support.services.postgres import Postgres
 from tests.support.services.table_copies import load_row_receiver, make_keyed_batch, send_batch
+from tests.support.wait import DEADLINE_S, until
 
 TYPES = "SELECT attname, format_type(atttypid, NULL) FROM pg_attribute WHERE attrelid = 'copy'::regclass AND attnum > 1"
 
@@ -224,3 +229,28 @@ def test_missing_psycopg_names_the_extra():
 
     assert "StopError: PostgreSQL needs psycopg; install it: " in result.stderr
     assert "[postgres]" in result.stderr
+
+
+def test_export_of_the_manual_follows_changed_and_deleted_rows(database, tmp_path):
+    page = (ROOT / "docs/receivers.md").read_text("utf-8")
+    (settings,) = (block.text for block in blocks_of(page) if block.title == "to_postgres.toml")
+    stack = AlarmSetup(tmp_path, settings)
+
+    def wait_for_copy(expected):
+        def is_equal():
+            stack.process.run_once()
+            exists = database.execute("SELECT to_regclass('plant_hours')").fetchone()[0]
+            return exists and database.execute("SELECT n FROM plant_hours ORDER BY n").fetchall() == expected
+
+        until(is_equal, what=f"the rows {expected}")
+
+    stack.lake.write({"hours": pa.table({"n": [1, 2, 2, 3]})})
+    wait_for_copy([(1,), (2,), (2,), (3,)])
+
+    def change(transaction):
+        transaction.delete("hours", "n = 2")
+        transaction.append("hours", pa.table({"n": [4]}))
+
+    transact(stack.lake, change, DEADLINE_S)
+    wait_for_copy([(1,), (3,), (4,)])
+    stack.process.close()
