@@ -35,6 +35,7 @@ BENCHMARKS = [
     ("slow_steps.py", [], "each row has one result"),
     ("stateful_kafka.py", [], "each message has its result"),
     ("topic_to_topic.py", [], "each order has arrived once"),
+    ("table_copies.py", [], "each order has arrived once"),
     ("schema_formats.py", [], "each program has read each record"),
     ("derived_tables.py", [], "each table equals its query"),
     ("gateway.py", [], "each answer is the function's"),

@@ -114,7 +114,13 @@ def test_flat_record_has_the_columns_with_their_types(servers, load):
     (record,) = read_topic(servers, "rows")
     assert (record.key, record.headers) == (b"id-0", [("id", b"id-0")])
     assert json.loads(record.value) == {
-        "total": 7, "tiny": 1e-8, "absent": None, "x": 1.5, "ok": True, "text": "5", "list": [1, 2],
+        "total": 7,
+        "tiny": 1e-8,
+        "absent": None,
+        "x": 1.5,
+        "ok": True,
+        "text": "5",
+        "list": [1, 2],
         "ts": "2026-07-01 10:00:00.000000+02:00",
     }
 
