@@ -45,8 +45,8 @@ def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outco
         publisher = _Publisher(connection)
         for message in messages:
             topic = message.topic or format_topic(receiver.places[0], message.fields)
-            # States are retained for later subscribers. Events are not, and a test must not replace the true state.
-            is_state = bool(message.topic or (receiver.over and message.fields["event"] != "try"))
+            # States are retained for later subscribers. Events are not.
+            is_state = bool(message.topic or receiver.over)
             packet = publisher.encode(topic, build_payload(receiver, message), retain=is_state)
             try:
                 ((_, reason),) = publisher.publish([packet])

@@ -28,7 +28,7 @@ def build_payload(receiver: Receiver, message: Notification) -> bytes:
     if message.topic and isinstance(message.document, str):
         return message.document.encode()
     if receiver.text or receiver.over:
-        return (receiver.text if message.fields["event"] in ("raised", "try") else receiver.over).encode()
+        return (receiver.text if message.fields["event"] == "raised" else receiver.over).encode()
     return json.dumps(build_document(receiver, message), default=str, ensure_ascii=False).encode()
 
 

@@ -43,12 +43,11 @@ def test_mqtt_receiver_publishes_json_or_retained_state_text(mosquitto: Any, tmp
         assert sent(load_receiver(tmp_path, f'mqtt = "plant/{{device}}/alarm"\n{server}'), "raised") == ["sent"]
         lamp = load_receiver(tmp_path, f'mqtt = "plant/{{device}}/lamp"\n{server}\ntext = "ON"\nover = "OFF"')
         assert sent(lamp, "raised", "ended") == ["sent", "sent"]
-        assert sent(lamp, "try") == ["sent"]
-        until(lambda: len(client.received) == 4, what="the messages")
+        until(lambda: len(client.received) == 3, what="the messages")
     (topic, content), *lamps = client.received
     assert topic == "plant/hall-2/alarm"
     assert json.loads(content)["device"] == "hall/2"
-    assert lamps == [("plant/hall-2/lamp", b"ON"), ("plant/hall-2/lamp", b"OFF"), ("plant/hall-2/lamp", b"ON")]
+    assert lamps == [("plant/hall-2/lamp", b"ON"), ("plant/hall-2/lamp", b"OFF")]
     with MqttClient(mosquitto.host, mosquitto.port, "late") as late:
         late.subscribe("plant/#")
         until(lambda: late.received, what="the lamp's state")
