@@ -223,6 +223,8 @@ class Receiver:
     per_hour: int = 0
     is_per_hour_default: bool = False
     """True if the settings have no `per_hour`. New alarms may then exceed it (see `../delivery/budgets.py`)."""
+    per_second: int = 0
+    """The most exported rows that an MQTT receiver gets in a second, or 0 (see `../receivers/mqtt_throttle.py`)."""
     secret: str = ""
     server: str = ""
     text: str = ""

@@ -86,6 +86,8 @@ BROKER_KEYS = {
 RECEIVER_OPTIONS = {
     "per_hour": "The most messages in an hour; the rest goes into the next one. Without it, mail and chat get 6, "
     "and [more only for new alarms](alarms.md#mail-and-chat). Other receivers have no limit.",
+    "per_second": "The most exported rows in a second. The default is [500 for each broker, plus the rate of new rows]"
+    "(alarms.md#the-rate-of-an-mqtt-export).",
     "keep": 'How long a message is retried after its alarm is over (`"1d"`).',
     "built_in": "With `false`, it gets no [alarms about Edgewater itself](alarms.md#built-in-alarms), which can name "
     "any device or address. `device`, `site` and `label` imply `false`.",

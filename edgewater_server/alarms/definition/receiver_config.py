@@ -34,7 +34,7 @@ _KEYS_BY_KIND: dict[ReceiverKind, tuple[str, ...]] = {
     "mail": ("quiet",),
     "chat": ("quiet",),
     "http": ("json", "headers", *_TLS_KEYS),
-    "mqtt": ("json", "text", "over", *BROKER_KEYS),
+    "mqtt": ("json", "text", "over", "per_second", *BROKER_KEYS),
     "kafka": ("json", "tls", "sasl", "format", "schema_registry", *REGISTRY_OPTIONS, *BROKER_KEYS),
     "file": ("json",),
     "python": ("json",),
@@ -225,7 +225,7 @@ class ReceiverParser:
         if any(re.search(r"[+#]", topic) for topic in table.texts("mqtt")):
             with self._checking_address():
                 table.fail("a topic to publish to cannot contain + or #", "mqtt")
-        return {"text": text, "over": over, **self.parse_broker(table)}
+        return {"text": text, "over": over, "per_second": _parse_per_second(table), **self.parse_broker(table)}
 
     def _parse_kafka(self, table: TomlTable) -> dict[str, Any]:
         if "server" not in table:
@@ -311,6 +311,19 @@ def _parse_selector(table: TomlTable) -> Selector | None:
     if "built_in" in table and table.flag("built_in"):
         table.fail(f"built_in = true cannot be used with {keys[0]}: those alarms can name any device", "built_in")
     return selector
+
+
+def _parse_per_second(table: TomlTable) -> int:
+    if "per_second" not in table:
+        return 0
+
+    per_second = table.values["per_second"]
+    if isinstance(per_second, bool) or not isinstance(per_second, int) or per_second < 1:
+        table.fail(f"per_second is {quote_value(per_second)}; write a whole number above 0", "per_second")
+    for key in ("per_hour", "text"):  # Their rows are single messages, behind which an alarm would wait.
+        if table.values.get(key):
+            table.fail(f"per_second cannot be used with {key}", "per_second")
+    return int(per_second)
 
 
 def _check_log_receiver(table: TomlTable) -> None:

@@ -20,6 +20,8 @@ KAFKA = 'kafka = "alarms"\nserver = "plant.example:9093"\n'
         (HOOK + 'user = "anna"', ":7: user cannot be used with http"),
         ('mqtt = "a"\nserver = "mqtt://plant.example"\nca_file = "ca.pem"', "ca_file needs TLS; write mqtts://"),
         ('mqtt = "a"\nserver = "mqtt://plant.example"\npassword = "env:P"', "password needs user"),
+        ('mqtt = "a"\nserver = "mqtt://plant.example"\nper_second = 0', "write a whole number above 0"),
+        ('mqtt = "a"\nserver = "mqtt://plant.example"\nper_second = 5\nper_hour = 5', "cannot be used with per_hour"),
         (KAFKA + 'user = "anna"', "a login needs both user and password"),
         (KAFKA + 'user = "anna"\npassword = "hush"', "password is in plain text"),
         (KAFKA + 'identity = "me"\ntls = false', "ca_file and identity need TLS"),
