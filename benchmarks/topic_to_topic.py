@@ -211,6 +211,8 @@ def measure_mqtt_export(name: str, release: Path | None, rows: int) -> float:
     ):
         subscriber.subscribe("out")
         settings = EXPORT.format(table="orders", kind="mqtt", server=broker.url)
+        if release is None:
+            settings += "per_second = 1_000_000\n"  # Releases up to 0.10 have no throttle.
         cpu_s = export_rows(release, Path(folder), settings, lambda: len(subscriber.received), rows)
         check_orders(name, (json.loads(payload)["row"] for _, payload in subscriber.received), FEW_ROWS + rows)
     return cpu_s

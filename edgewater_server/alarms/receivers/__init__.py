@@ -12,6 +12,7 @@ mqtt_rows.py, kafka_rows.py   publish such a batch, and any other message as a b
 kafka_formats.py    encodes rows as flat JSON or Avro
 postgres.py         applies a batch to a table in PostgreSQL
 postgres_columns.py chooses that table's types
+mqtt_throttle.py    limits the rate of exported rows
 kept_connection.py  keeps a producer open between batches
 project_log.py      finds the log for a Kafka receiver without a server
 file.py             appends each message as a line

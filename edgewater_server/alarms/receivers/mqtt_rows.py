@@ -1,4 +1,4 @@
-"""Publish with QoS 1. Exported rows go as many at once as the broker allows, and a single message is a batch of one.
+"""Publish with QoS 1. Exported rows go as many at once as the broker and its throttle allow.
 
 paho only connects. It makes several system calls and objects for each packet, which would cost four times as much.
 """
@@ -18,6 +18,7 @@ from stream_jobs.ingest.mqtt_client.paho_client import parse_puback_reason
 
 from .failures import TIMEOUT_S, UnconfirmedError
 from .mqtt import Connection, connect
+from .mqtt_throttle import count_step_rows, get_throttle
 from .notification import SENT, Notification, Outcome
 from .payloads import build_payload
 
@@ -43,7 +44,7 @@ def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outco
     """Publish each message after the broker has acknowledged the one before."""
     with connect(receiver) as connection:
         publisher = _Publisher(connection)
-        for message in messages:
+        for message in _throttle_rows(receiver, connection, messages):
             topic = message.topic or format_topic(receiver.places[0], message.fields)
             # States are retained for later subscribers. Events are not.
             is_state = bool(message.topic or receiver.over)
@@ -61,17 +62,38 @@ def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outco
                 raise StopError(_describe_refusal(reason))
 
 
+def _throttle_rows(
+    receiver: Receiver, connection: Connection, messages: Sequence[Notification]
+) -> Iterator[Notification]:
+    """Yield each message when it may be sent. Only exported rows wait, and they come after the alarms."""
+    throttle = get_throttle(receiver, connection.address.host, connection.address.port)
+    rows_per_s = throttle.choose_rate(receiver, None)
+    allowed = 0
+    for position, message in enumerate(messages):
+        if message.through is not None and not message.topic:
+            if not allowed:  # With a turn for each row, it would wait for a whole step of every other export.
+                allowed = min(count_step_rows(rows_per_s), len(messages) - position)
+                throttle.wait(allowed, rows_per_s)
+            allowed -= 1
+        yield message
+
+
 def send_rows(receiver: Receiver, batch: RowBatch, made_at: datetime) -> None:
     """Publish pending rows, and record their answers. Raise if the broker fails, or refuses more than a content."""
     with connect(receiver) as connection:
         publisher = _Publisher(connection)
+        throttle = get_throttle(receiver, connection.address.host, connection.address.port)
+        rows_per_s = throttle.choose_rate(receiver, batch.recent_rate)
+        window = min(publisher.window, count_step_rows(rows_per_s))
+
         for chunk in batch.iter_chunks(made_at):
             topics = chunk.format_topics(receiver.places[0], format_topic)
             payloads = chunk.encode_payloads(receiver)
             answers: list[str | None] = []
             try:
-                for start in range(0, len(topics), publisher.window):
-                    end = start + publisher.window
+                for start in range(0, len(topics), window):
+                    end = min(start + window, len(topics))
+                    throttle.wait(end - start, rows_per_s)
                     _publish_window(publisher, topics[start:end], payloads[start:end], answers)
                     if batch.is_late():
                         break

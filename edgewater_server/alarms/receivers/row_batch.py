@@ -26,6 +26,7 @@ from edgewater_server.alarms.definition.message_fields import fill_json_template
 from lake.output.output_formats import list_json_columns
 
 from .kept_connection import KeptConnection
+from .mqtt_throttle import RecentRate
 
 ATTEMPT_S = 2.0
 _CHUNK_ROWS_MAX = 5000
@@ -89,6 +90,9 @@ class RowBatch:
         """The positions of finished rows, with their answer."""
         self.is_late: Callable[[], bool] = lambda: False
         """Tells whether the running attempt has used up its time."""
+        self.must_make_way = False
+        """Set by another thread to end the running attempt early."""
+        self.recent_rate: RecentRate | None = None
 
     @property
     def is_at_deletion(self) -> bool:
@@ -99,7 +103,7 @@ class RowBatch:
     def iter_chunks(self, made_at: datetime) -> Iterator[Chunk]:
         """Yield the first pending deletions or rows, until none is left or the attempt has used up its time."""
         until_s = time.monotonic() + ATTEMPT_S
-        self.is_late = lambda: time.monotonic() >= until_s
+        self.is_late = lambda: self.must_make_way or time.monotonic() >= until_s
         while self.pending:
             yield self._take_deletions(made_at) if self.is_at_deletion else self._take_rows(made_at)
             if self.is_late():
