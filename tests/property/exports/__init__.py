@@ -1,0 +1,1 @@
+"""A seeded model of exports: whatever happens, the copy in another system equals its table."""
