@@ -126,4 +126,5 @@ def _check_receivers(file: Path) -> Iterator[Finding]:
         except EdgewaterError as error:
             yield _describe_failure(error, f"receiver {name}")
         else:
-            yield Finding(_CHECK, "ok", f"receiver {name}: connected; `edgewater alarms try` also tries its topic")
+            hint = "" if receiver.is_table_copy else "; `edgewater alarms try` also tries its topic"
+            yield Finding(_CHECK, "ok", f"receiver {name}: connected{hint}")

@@ -18,6 +18,8 @@ def explain_connect_only(receiver: Receiver) -> str | None:
     if receiver.text:
         # `over` is no safer than `text`: it could stop a pump during a real alarm.
         return "its commands switch something"
+    if receiver.is_table_copy:
+        return "it takes only the rows of its table"
     return None
 
 
@@ -43,7 +45,16 @@ def send_trial(receiver: Receiver) -> list[tuple[str, str]]:
 
 def _connect(receiver: Receiver) -> None:
     """Connect and log in. Each client library is imported only if it is needed."""
-    from edgewater_server.alarms.receivers import mqtt
+    if receiver.kind == "postgres":
+        from edgewater_server.alarms.receivers import postgres
 
-    with mqtt.connect(receiver):
-        pass
+        postgres.check_connection(receiver)
+    elif receiver.kind == "kafka":
+        from edgewater_server.alarms.receivers import kafka
+
+        kafka.connect(receiver).close(timeout=1)
+    else:
+        from edgewater_server.alarms.receivers import mqtt
+
+        with mqtt.connect(receiver):
+            pass
