@@ -13,7 +13,7 @@ from lake.tables.row_regions import find_row_region
 from lake.transaction_log.regions import EVERYTHING, clip_region
 
 from .key_queries import KeyQueries
-from .left_rows import DeletionState, DueDeletion, LeftRows
+from .left_rows import DeletionState, DueDeletion, LeftRows, build_deletion
 from .row_keys import RowKey, choose_key
 from .sent_records import DUPLICATE_KEY, ID_COLUMN, KEY_COLUMN, TIME_COLUMN, SentRecords
 from .unsent_rows import Checkpoint, UnsentRows
@@ -48,6 +48,8 @@ class ChangeScanner:
         self.unsent = UnsentRows(result, destination, checkpoint, records)
         self.left = LeftRows(result, state, records)
         self._key: RowKey | None = None
+        self._may_have_outdated_keys = False
+        """True from a start or a change of the key until the backlog of that time is queued."""
 
     def get_version(self, snapshot: InternalSnapshot) -> object:
         """Return a value that changes whenever there may be something to send."""
@@ -63,6 +65,7 @@ class ChangeScanner:
         if key != self._key:
             self.unsent.forget_rows_ahead()  # They may lack its columns.
             self._key = key
+            self._may_have_outdated_keys = True
         try:
             return self._scan(queries, key, placeholders, limit, now_us)
         except BaseException:
@@ -84,16 +87,26 @@ class ChangeScanner:
         if not self._result.deletions:
             return Changes(rows, [], refusals, self.unsent.is_complete and is_keyed)
 
+        outdated = self._find_outdated_keys(queries, rows)
         if queries.source.can_end:
             self._records.add_offers(self._result.table, self._result.receiver, rows)
         # Rows that were read ahead are older than the snapshot, so a deletion from it could overtake its row.
         if is_continued:
-            return Changes(rows, [], refusals, is_complete=False)
+            return Changes(rows, outdated, refusals, is_complete=False)
         deletions = self.left.find(queries, key, limit)
         if self.left.has_more:
             self.unsent.forget_rows_ahead()
             return Changes(deletions=deletions, is_complete=False)
-        return Changes(rows, deletions, refusals, self.unsent.is_complete and is_keyed)
+        self._may_have_outdated_keys &= not self.unsent.is_complete
+        return Changes(rows, [*outdated, *deletions], refusals, self.unsent.is_complete and is_keyed)
+
+    def _find_outdated_keys(self, queries: KeyQueries, rows: pa.Table) -> list[DueDeletion]:
+        """Return the deletions for `rows` that may have arrived, unconfirmed, before an edit of the key."""
+        if not (self._may_have_outdated_keys and rows.num_rows):
+            return []
+        region = find_row_region(rows, TIME_COLUMN, None)
+        groups = queries.find_outdated_keys(region, rows[ID_COLUMN].to_pylist(), rows[KEY_COLUMN].to_pylist())
+        return [build_deletion(group) for group in groups.to_pylist()]
 
     def _record_earlier_keys(self, queries: KeyQueries, key: RowKey, placeholders: Collection[str], limit: int) -> bool:
         """Record the keys of some present rows that an earlier release has sent. Return True if none is left."""

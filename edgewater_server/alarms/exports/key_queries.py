@@ -72,6 +72,17 @@ class KeyQueries(RowQueries):
             FROM ({self._select_left(region)}) WHERE row_key IN ({_select_texts(keys)})
             GROUP BY row_key, row_device, row_fields ORDER BY max(row_time_us), row_key""")
 
+    def find_outdated_keys(self, region: Region, ids: Collection[str], keys: Collection[str]) -> pa.Table:
+        """Return what `find_deletions()` does, for the keys other than `keys` that the rows with `ids` have had."""
+        deletion_id = f"'{DELETION_PREFIX}' || md5(id || row_key)"
+        return self._run(f"""
+            SELECT DISTINCT {deletion_id} AS id, row_key, row_device, row_fields,
+                [{{'id': {deletion_id}, 'row_time_us': row_time_us}}] AS records
+            FROM (
+                FROM ({self._select_records(region)}) WHERE id IN ({_select_texts(ids)})
+                    AND row_key IS NOT NULL AND row_key NOT IN ({_select_texts(keys)})
+            ) ORDER BY row_key""")
+
     def read_key_columns(self, region: Region, columns: Sequence[str]) -> pa.Table:
         """Return the distinct values of `columns` in the selected rows."""
         names = ", ".join(map(quote_identifier, columns))

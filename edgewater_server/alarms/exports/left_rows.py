@@ -8,7 +8,8 @@ be incomplete (see `deletion_guards.py`). Many deletions from an empty table wai
 """
 
 import shlex
-from typing import NamedTuple
+from collections.abc import Mapping
+from typing import Any, NamedTuple
 
 import msgspec
 import pyarrow as pa
@@ -206,6 +207,12 @@ class LeftRows:
         return deletions[:limit]
 
 
+def build_deletion(group: Mapping[str, Any]) -> DueDeletion:
+    """Convert a row of `KeyQueries.find_deletions()`."""
+    fields = {"device": group["row_device"] or "", **msgspec.json.decode(group["row_fields"] or "{}")}
+    return DueDeletion(Deletion(group["id"], group["row_key"], fields), group["records"])
+
+
 def _confirm_deletions(
     queries: KeyQueries, key: RowKey, left: pa.Table, region: Region
 ) -> tuple[list[DueDeletion], pa.Table]:
@@ -221,11 +228,7 @@ def _confirm_deletions(
     if groups and key.columns:
         selected = set(key.encode(queries.read_key_columns(region if key.has_time else EVERYTHING, key.columns)))
 
-    deletions = []
-    for group in groups:
-        if group["row_key"] not in selected:
-            fields = {"device": group["row_device"] or "", **msgspec.json.decode(group["row_fields"] or "{}")}
-            deletions.append(DueDeletion(Deletion(group["id"], group["row_key"], fields), group["records"]))
+    deletions = [build_deletion(group) for group in groups if group["row_key"] not in selected]
     unfinished = {group["row_key"] for group in groups}
     return deletions, left.filter(pa.array([text in unfinished for text in keys]))
 
