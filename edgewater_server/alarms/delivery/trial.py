@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 from edgewater_server.alarms.definition.config_types import Receiver
 from edgewater_server.alarms.definition.message_fields import FIELDS
-from edgewater_server.alarms.receivers import deliver
+from edgewater_server.alarms.receivers import check_connection, deliver
 from edgewater_server.alarms.receivers.destinations import Destination, split_receiver
 from edgewater_server.alarms.receivers.failures import describe_delivery_error
 from edgewater_server.alarms.receivers.notification import SENT, Notification
@@ -32,7 +32,7 @@ def send_trial(receiver: Receiver) -> list[tuple[str, str]]:
         message = Notification(message_id, Destination(receiver.name, label), datetime.now(UTC), fields)
         try:
             if explain_connect_only(receiver):
-                _connect(settings)
+                check_connection(settings)
                 outcome = SENT
             else:
                 [outcome] = deliver(settings, [message])
@@ -41,20 +41,3 @@ def send_trial(receiver: Receiver) -> list[tuple[str, str]]:
         else:
             answers.append((label, "" if outcome == SENT else outcome.answer))
     return answers
-
-
-def _connect(receiver: Receiver) -> None:
-    """Connect and log in. Each client library is imported only if it is needed."""
-    if receiver.kind == "postgres":
-        from edgewater_server.alarms.receivers import postgres
-
-        postgres.check_connection(receiver)
-    elif receiver.kind == "kafka":
-        from edgewater_server.alarms.receivers import kafka
-
-        kafka.connect(receiver).close(timeout=1)
-    else:
-        from edgewater_server.alarms.receivers import mqtt
-
-        with mqtt.connect(receiver):
-            pass

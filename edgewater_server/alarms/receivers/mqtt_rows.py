@@ -78,6 +78,12 @@ def _throttle_rows(
         yield message
 
 
+def check_connection(receiver: Receiver) -> None:
+    """Log in, and publish nothing. Raise if that fails."""
+    with connect(receiver):
+        pass
+
+
 def send_rows(receiver: Receiver, batch: RowBatch, made_at: datetime) -> None:
     """Publish pending rows, and record their answers. Raise if the broker fails, or refuses more than a content."""
     with connect(receiver) as connection:
