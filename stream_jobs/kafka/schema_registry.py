@@ -11,6 +11,8 @@ import msgspec
 
 from edgewater.errors import DecodeError, RetryError, StopError, quote_value
 from edgewater.limits import MIB
+from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.settings.secret_references import resolve_secret
 from edgewater.tls.identity import client_context
 from edgewater.tls.server_check import create_anonymous_context
@@ -123,9 +125,9 @@ class SchemaRegistry:
         status, body = self._request(method, path, query, content)
         try:
             if status == 200:
-                return msgspec.json.decode(body, type=answer)
-            error = msgspec.json.decode(body, type=_ErrorAnswer)
-        except msgspec.DecodeError, UnicodeDecodeError:
+                return msgspec.json.decode(body, type=prepare_type(answer))
+            error = msgspec.json.decode(body, type=prepare_type(_ErrorAnswer))
+        except DECODE_ERRORS:
             error = _ErrorAnswer(message="this is no answer of a schema registry")
 
         problem = f"the schema registry {self.settings.url} answers {status} for /{path}"
