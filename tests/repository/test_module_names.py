@@ -19,6 +19,8 @@ NOT_MODULES = {
     "edgewater.service",
     "edgewater.toml",
     "lake.json",
+    # An Avro record.
+    "edgewater.Row",
     # Topics and a consumer group.
     "edgewater.alarms",
     "edgewater.batches",
