@@ -11,6 +11,8 @@ ROOT = Path(own_tables.__file__).parents[2]
 PACKAGES = ("lake", "stream_jobs", "edgewater_server")
 TABLE_NAME = re.compile(r"(edgewater|job)_[a-z0-9_]+")
 NOT_TABLES = {"edgewater_now", "edgewater_no_rows", "edgewater_id", "edgewater_time_us"}  # Names within queries.
+# Columns of exports.
+NOT_TABLES |= {"edgewater_key", "edgewater_row_key", "edgewater_row_device", "edgewater_row_fields"}
 # Keys in the messages of a consumer group.
 NOT_TABLES |= {"edgewater_links", "edgewater_has_partner", "edgewater_lake", "edgewater_refusal"}
 
