@@ -389,4 +389,4 @@ def test_jobs_groups_dead_letters_by_source_and_reason_newest_first(tmp_path: Pa
 
 def test_jobs_without_dead_letters_returns_empty_lists(page: TestClient) -> None:
     letters = {"sources": [], "count": 0}
-    assert page.get("/api/jobs").json() == {"jobs": [], "failures": [], "tables": [], "letters": letters}
+    assert page.get("/api/jobs").json() == {"jobs": [], "sources": [], "failures": [], "tables": [], "letters": letters}
