@@ -35,7 +35,7 @@ class DeclaredSource(NamedTuple):
 
 
 def register_sources(lake: Commits, site: str, declared: Sequence[DeclaredSource], since_us: int) -> None:
-    """Make `declared` the sources of the project, and end those that it no longer has.
+    """Register the `declared` sources, and end the project's other registered sources.
 
     A new source has appended no row before `since_us`, unless an earlier release has run it.
     """

@@ -186,7 +186,7 @@ class BrokerSession:
 
     @property
     def uses_decoder(self) -> bool:
-        """Whether a message may be for a version of the mapping that has a decoder of the user's."""
+        """True if the current or the earlier version of the mapping uses a decoder function."""
         earlier = self._earlier_handler
         return bool(self.mapping.decoders or (earlier is not None and earlier.mapping.decoders))
 

@@ -67,7 +67,7 @@ class MarkWriter:
 
     @property
     def lag_records(self) -> int | None:
-        """How many offsets of the topic are unread, or None if the mapping has not been able to tell lately."""
+        """The number of unread offsets of the topic, or None if it has not been measured recently."""
         count, counted_at_s = self._lag
         return count if self._clock.monotonic_s() - counted_at_s < _LAG_AGE_S_MAX else None
 
