@@ -24,8 +24,9 @@ from __future__ import annotations
 
 import sys
 from array import array
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
+from itertools import accumulate, islice
 from typing import Any
 
 import msgspec
@@ -43,6 +44,8 @@ ARRAY_TYPECODES = {"float32_array": "f", "float64_array": "d"}
 """The typecode of the `array.array` values of each array type."""
 _ARRAY_TYPES = {typecode: name for name, typecode in ARRAY_TYPECODES.items()}
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
+_VALUES_PER_CHECK = 128
+"""This many values are encoded before their sizes are checked."""
 
 
 class Column(msgspec.Struct, frozen=True, gc=False):
@@ -108,6 +111,10 @@ def validity_bitmap(values: Sequence[object]) -> bytes | None:
     return _bitmap(value is not None for value in values)
 
 
+def _fill_nulls(values: Sequence[Any], validity: bytes | None, filler: object) -> list[Any]:
+    return list(values) if validity is None else [filler if value is None else value for value in values]
+
+
 def _bitmap(bits: Iterable[bool]) -> bytes:
     out = bytearray()
     byte = count = 0
@@ -127,12 +134,13 @@ def _int64_column(name: str, kind: str, values: Sequence[int | None] | array[int
         if values.typecode != "q":
             raise RejectError(f"column {name}: array of type {values.typecode!r}; use array('q')")
         return Column(name, kind, len(values), None, (_little_endian(values),))
+    validity = validity_bitmap(values)
     try:
-        data = array("q", [0 if value is None else value for value in values])
+        data = array("q", _fill_nulls(values, validity, 0))
     except OverflowError:
         out_of_range = next(value for value in values if value is not None and not _INT64_MIN <= value <= _INT64_MAX)
         raise LimitError(f"column {name} value", out_of_range, _INT64_MAX, "send it as a string") from None
-    return Column(name, kind, len(values), validity_bitmap(values), (_little_endian(data),))
+    return Column(name, kind, len(values), validity, (_little_endian(data),))
 
 
 def timestamp_column(name: str, values: Sequence[int | None] | array[int]) -> Column:
@@ -151,8 +159,9 @@ def float_column(name: str, values: Sequence[float | None] | array[float]) -> Co
         if values.typecode != "d":
             raise RejectError(f"column {name}: array of type {values.typecode!r}; use array('d')")
         return Column(name, "float64", len(values), None, (_little_endian(values),))
-    data = array("d", [0.0 if value is None else value for value in values])
-    return Column(name, "float64", len(values), validity_bitmap(values), (_little_endian(data),))
+    validity = validity_bitmap(values)
+    data = array("d", _fill_nulls(values, validity, 0.0))
+    return Column(name, "float64", len(values), validity, (_little_endian(data),))
 
 
 def boolean_column(name: str, values: Sequence[bool | None]) -> Column:
@@ -166,14 +175,15 @@ def string_column(name: str, values: Sequence[str | None]) -> Column:
     Its type is "dictionary" if there is just one distinct string, or at most half as many as there are rows. Otherwise
     its type is "string".
     """
-    distinct = dict.fromkeys(value for value in values if value is not None)
+    distinct: dict[Any, None] = dict.fromkeys(values)
+    validity = validity_bitmap(values) if None in distinct else None
+    distinct.pop(None, None)
     if len(distinct) * 2 <= len(values) or len(distinct) == 1:
-        codes = {value: code for code, value in enumerate(distinct)}
-        row_codes = [None if value is None else codes[value] for value in values]
-        return dictionary_column(name, row_codes, tuple(distinct))
+        codes: dict[str | None, int] = {value: code for code, value in enumerate(distinct)}
+        return dictionary_column(name, list(map(codes.get, values)), tuple(distinct))
 
-    encoded_values = (b"" if value is None else _utf8(name, value) for value in values)
-    return _variable_width_column(name, "string", encoded_values, validity_bitmap(values))
+    _check_texts(name, distinct)
+    return _variable_width_column(name, "string", map(str.encode, _fill_nulls(values, validity, "")), validity)
 
 
 def bytes_column(name: str, values: Sequence[bytes | None]) -> Column:
@@ -203,20 +213,30 @@ def _variable_width_column(name: str, kind: str, encoded_values: Iterable[bytes]
     value_bytes_max = limits.STRING_BYTES_MAX if is_text else limits.ROW_BYTES_MAX
     item_bytes = ITEM_BYTES[kind]
 
-    offsets = array("i", [0])
+    sizes: list[int] = []
     chunks = []
     total = 0
-    for encoded in encoded_values:
-        if len(encoded) > value_bytes_max:
+    remaining = iter(encoded_values)
+    while part := list(islice(remaining, _VALUES_PER_CHECK)):
+        part_sizes = list(map(len, part))
+        if (largest := max(part_sizes)) > value_bytes_max:
             subject = f"column {name} text bytes" if is_text else f"column {name} value bytes"
-            raise LimitError(subject, len(encoded), value_bytes_max, "shorten it")
-        chunks.append(encoded)
-        total += len(encoded)
+            raise LimitError(subject, largest, value_bytes_max, "shorten it")
+        total += sum(part_sizes)
         if total > limits.BODY_RAW_BYTES_MAX:
             raise LimitError(f"column {name} bytes", total, limits.BODY_RAW_BYTES_MAX, "return fewer rows")
-        offsets.append(total // item_bytes)
+        chunks += part
+        sizes += part_sizes if item_bytes == 1 else [size // item_bytes for size in part_sizes]
 
+    offsets = array("i", list(accumulate(sizes, initial=0)))
     return Column(name, kind, len(chunks), validity, (_little_endian(offsets), b"".join(chunks)))
+
+
+def _check_texts(name: str, texts: Collection[str]) -> None:
+    """Raise RejectError if one of the texts is not UTF-8, or LimitError if it is too long."""
+    encoded = texts if all(map(str.isascii, texts)) else (_utf8(name, text) for text in texts)
+    if (size := max(map(len, encoded), default=0)) > limits.STRING_BYTES_MAX:
+        raise LimitError(f"column {name} text bytes", size, limits.STRING_BYTES_MAX, "shorten it")
 
 
 def _utf8(name: str, value: str) -> bytes:
@@ -239,9 +259,7 @@ def dictionary_column(name: str, codes: Sequence[int | None] | array[int], names
     """Build a column in which row i is `names[codes[i]]`. An array of type 'B', 'h' or 'i' is used as it is."""
     if len(names) > limits.DICTIONARY_ENTRIES_MAX:
         raise LimitError(f"column {name} entries", len(names), limits.DICTIONARY_ENTRIES_MAX, "use plain text")
-    for entry in names:
-        if (size := len(_utf8(name, entry))) > limits.STRING_BYTES_MAX:
-            raise LimitError(f"column {name} text bytes", size, limits.STRING_BYTES_MAX, "shorten it")
+    _check_texts(name, names)
 
     widths = {"B": 1, "h": 2, "i": 4}
     if isinstance(codes, array):
@@ -250,10 +268,10 @@ def dictionary_column(name: str, codes: Sequence[int | None] | array[int], names
         return Column(name, "dictionary", len(codes), None, (_little_endian(codes),), names, widths[codes.typecode])
 
     typecode = choose_code_type(len(names))
-    data = array(typecode, [0 if code is None else code for code in codes])
+    validity = validity_bitmap(codes)
+    data = array(typecode, _fill_nulls(codes, validity, 0))
     # A dictionary of nothing but nulls still needs an entry for its codes to point at.
     entries = names or ("",)
-    validity = validity_bitmap(codes)
     return Column(name, "dictionary", len(codes), validity, (_little_endian(data),), entries, widths[typecode])
 
 
