@@ -3,6 +3,9 @@
 The mapping that has caused most of the latest evictions gives up a device: one that it has seen only once if it has
 any, and else the one that it has seen longest ago. A flood (see `device_floods.py`) goes before both.
 
+The keys of a mapping with `watch = false`, such as the ids of orders, may be new in every record. They replace at most
+REPLACEMENTS_PER_S devices a second. More would only push each other out before any of them could be seen again.
+
 Limits: a message costs one lookup. A device that was loaded from a previous process belongs to no mapping until it
 sends again.
 """
@@ -12,6 +15,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from .device_floods import DeviceFloods
 from .tracked_device import TrackedDevice
 
+REPLACEMENTS_PER_S = 1000
 _NEW_NAMES_COMPARED = 64
 
 
@@ -22,6 +26,18 @@ class EvictionOrder:
         self._floods = floods
         self._by_mapping = defaultdict[str, OrderedDict[str, None]](OrderedDict)
         self._new_name_mappings = deque[str](maxlen=_NEW_NAMES_COMPARED)
+        self._replacements: dict[str, tuple[int, int]] = {}
+        """For each unwatched mapping, the latest second in which it has replaced devices, and their number."""
+
+    def grant_replacements(self, mapping: str, wanted: int, time_us: int) -> int:
+        """Return how many of an unwatched mapping's `wanted` new names may replace a device now, and count them."""
+        second = time_us // 1_000_000
+        counted_second, count = self._replacements.get(mapping, (second, 0))
+        if counted_second != second:
+            count = 0
+        granted = min(wanted, REPLACEMENTS_PER_S - count)
+        self._replacements[mapping] = second, count + granted
+        return granted
 
     def note_message(self, device: TrackedDevice, mapping: str) -> None:
         if device.mapping == mapping:

@@ -90,7 +90,9 @@ class DeviceActivity:
         repeated = {
             device for device, at_us in self.first_last_seen_us.items() if tracker.was_seen_after(device, at_us)
         }
-        for device, rows in self.rows.items():
+        names = tracker.select_names(self.rows, time_us, self.mapping)
+        for device in names:
+            rows = self.rows[device]
             if device in repeated:
                 tracker.record_indirect_rows(device, time_us, rows, self.mapping)
             else:
@@ -98,9 +100,9 @@ class DeviceActivity:
 
         for device, rows in self.indirect_rows.items():
             tracker.record_indirect_rows(device, time_us, rows, self.mapping)
-        for device, offset_us in self.clock_offsets_us.items():
-            if device not in repeated:
-                tracker.record_clock(device, time_us, offset_us)
+        for device in names:
+            if device in self.clock_offsets_us and device not in repeated:
+                tracker.record_clock(device, time_us, self.clock_offsets_us[device])
 
         for device, received_us in self.retained_us.items():
             tracker.record_retained(device, received_us)

@@ -1,11 +1,14 @@
 """Test that the silence of a mapping's devices is no problem if it has `watch = false`."""
 
+from collections import Counter
 from pathlib import Path
 
 import pytest
 
 from edgewater.text.name_patterns import FLOOD_NAMES_MIN
 from stream_jobs.ingest.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.liveness.activity import DeviceActivity
+from stream_jobs.presence.eviction import REPLACEMENTS_PER_S
 from stream_jobs.presence.expectations import Expectations
 from stream_jobs.presence.tracker import PresenceTracker
 from tests.support.fakes.mapping_service import open_service
@@ -60,6 +63,22 @@ def test_silence_stays_excused_after_a_restart_without_the_mapping_and_on_anothe
     tracker.track_changes()
     remote.mirror(*tracker.take_records(LATER_US, only_changed=False))
     assert list_states(restarted) == list_states(remote) == {"ann": "excused"}
+
+
+@pytest.mark.parametrize(("mapping", "replaced"), [("clicks", REPLACEMENTS_PER_S), ("sensors", 3000)])
+def test_flood_of_unwatched_keys_replaces_few_devices_and_the_known_ones_keep_their_presence(mapping, replaced):
+    tracker = make_tracker(("ann", mapping))
+
+    def send(second, prefix, count):
+        names = [*(f"{prefix}-{number}" for number in range(count)), "ann"]
+        DeviceActivity(rows=Counter(names), mapping=mapping).record_in(tracker, second * SECOND_US)
+        assert tracker.was_seen_after("ann", second * SECOND_US - 1)
+        return sum(tracker.was_seen_after(name, 0) for name in names[:-1])
+
+    assert send(40, "first", 9999) == 9999
+    assert send(42, "second", 700) + send(42, "third", 2300) == replaced
+    assert send(44, "fourth", 500) == 500
+    assert len(tracker) == 10_000
 
 
 def test_edit_of_watch_applies_to_devices_that_are_silent_already():
