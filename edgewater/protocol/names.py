@@ -26,6 +26,7 @@ _ASCII_NOT_IN_A_DEVICE = re.compile(r"[\x00-\x2c/\x3a-@\x5b-^`\x7b-\x7f]")
 _OTHER_SCRIPT = re.compile("[^\x00-\u024f\u2000-\u20cf]")
 """Matches characters that are neither Latin letters nor punctuation."""
 _ESCAPED_IN_A_KEY = re.compile(rb"[^A-Za-z0-9.-]")
+_OWN_DEVICES = re.compile(rf"(?:(?!{KEY_PREFIX}|\.\.?/)[A-Za-z0-9_.-]{{1,{limits.DEVICE_ID_CHARACTERS_MAX}}}/)*")
 _KEY_ESCAPE = re.compile(rb"_([0-9a-f]{2})")
 _KEY_DIGEST_CHARACTERS = 32
 _STREAM = re.compile(rf"[A-Za-z_][A-Za-z0-9_]{{0,{limits.STREAM_NAME_CHARACTERS_MAX - 1}}}\Z")
@@ -120,6 +121,16 @@ def key_to_device(key: bytes) -> str:
     # No escaped key has two underscores in a row.
     end = f"__{hashlib.sha256(key).hexdigest()[:_KEY_DIGEST_CHARACTERS]}"
     return device[: limits.DEVICE_ID_CHARACTERS_MAX - len(end)] + end
+
+
+def are_own_devices(keys: list[str]) -> bool:
+    """Return True if `key_to_device()` leaves each of these keys as it is. It is much faster than a call for each.
+
+    >>> are_own_devices(["pump-1", "a.b"]), are_own_devices(["pump-1", "a/b"])
+    (True, False)
+    """
+    text = "/".join([*keys, ""])
+    return text.count("/") == len(keys) and _OWN_DEVICES.fullmatch(text) is not None
 
 
 def device_to_key(device: str) -> bytes:

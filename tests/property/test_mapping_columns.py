@@ -13,7 +13,7 @@ from stream_jobs.ingest.mappings.decoding import decode, uniform_decoder
 from stream_jobs.ingest.mappings.decoding.decode import DecodedItem, UniformItems
 from stream_jobs.ingest.mappings.decoding.payload_times import parse_time_us, parse_times_us
 from stream_jobs.ingest.mappings.definition.config import parse_mappings
-from stream_jobs.ingest.mappings.kafka_source import reader as kafka_reader
+from stream_jobs.ingest.mappings.kafka_source import chunks as kafka_chunks
 from stream_jobs.ingest.mappings.message_handler import MappingMessageHandler
 from stream_jobs.ingest.mappings.service import MappingService
 from stream_jobs.ingest.mappings.settings import MappingSettings
@@ -87,8 +87,8 @@ def as_columns(monkeypatch):
         monkeypatch.setattr(module, "READINGS_MAX", 28)
         monkeypatch.setattr(module, "ITEMS_MAX", 15)
     monkeypatch.setattr(batch_rows, "_FULL_BYTES", 1000)
-    monkeypatch.setattr(kafka_reader, "UNIFORM_GROUP_SIZE", 4)
-    monkeypatch.setattr(kafka_reader, "CHUNK_BYTES_MAX", 9000)
+    monkeypatch.setattr(kafka_chunks, "UNIFORM_GROUP_SIZE", 4)
+    monkeypatch.setattr(kafka_chunks, "CHUNK_BYTES_MAX", 9000)
     results, convert = [], uniform_decoder.UniformDecoder._to_items
 
     def convert_and_record(*arguments, **keywords):
@@ -147,17 +147,67 @@ def test_kafka_records_give_the_chunks_of_the_general_path(rule, seed, as_column
         )
         if general:
             use_general_decoder(handler.decoder)
-        with closing(kafka_reader.KafkaMapping(handler, MappingSettings(batch_rows_max=45), clock, print)) as source:
-            while left:
-                count, batches, dead_letters = source._decode_chunk(left, 5, "session")
-                chunks.append((count, [(one.stream, one.body, one.bytes) for one in batches], dead_letters))
-                left = left[count:]
+        decoder = kafka_chunks.ChunkDecoder(handler, mapping, MappingSettings(batch_rows_max=45), 0, "session")
+        while left:
+            count, batches, dead_letters = decoder.decode(left, 5)
+            chunks.append((count, [(one.stream, one.body, one.bytes) for one in batches], dead_letters))
+            left = left[count:]
         return chunks, handler.counts, devices, {*alerts}
 
     expected = run(general=True)
     assert not as_columns
     assert run(general=False) == expected
     assert len(as_columns) > 20
+
+
+COLUMNS = 'stream = "rows"\ncolumns = { a = "float64", b = "int64", n = "string", v = "bool", t = "timestamp" }\n'
+RECORD_KEYS = [b"one", b"two", b"o-1.x_y"] * 20 + [
+    None, b"k--one", b"..", b"a/b", b"a\\x5c", b"\xff", "ü".encode(), b"x" * 129, b"x/online", b"a\n", b"x" * 20_000,
+]  # fmt: skip
+ODD_OBJECTS = [
+    '{"a": 1, "a": 2, "n": "\\u0022\\u0022"}', '{"x": {"y": 1, "y": 2}, "a": 1}', '{"x": {"y": 1.5}}', '{"n": "ü"}',
+    '{"b": 18446744073709551617, "n": 19999999999999999999}', '{"n": -9223372036854775809}',
+    '{"b": -9223372036854775809}', '{"a": 1, "a": 2}',
+]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        COLUMNS,
+        COLUMNS + 'time = "t"\ntimezone = "Europe/Berlin"',
+        COLUMNS + 'device = "{field:id}"',
+        COLUMNS + 'ignore_topics = ["s/two"]',
+        COLUMNS + 'format = "json-in-string"',
+        'stream = "rows"\ncolumns = { key = "key", a = "string", y = { type = "float64", field = "x.y" } }',
+    ],
+)
+def test_records_with_columns_give_the_chunks_of_the_general_path(keys, seed, as_columns):
+    (mapping,) = parse_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\nkafka = "s"\n{keys}')
+    generator, records = random.Random(seed), []
+    for _ in range(300):
+        for text in [*make_objects(generator, keys), *generator.sample(ODD_OBJECTS, generator.randrange(2))]:
+            key = generator.choice(RECORD_KEYS)
+            value = text.replace(": true", generator.choice((": true", ": 3", ": 2"))).encode()
+            records.append(SimpleNamespace(offset=len(records), key=key, value=value, timestamp=1_790_000_000_000))
+
+    def run(*, general):
+        clock, alerts, devices, chunks, left = ManualClock(), [], [], [], records
+        letters = DeadLetterEncoder(clock, alerts.append, has_limit=False)
+        handler = MappingMessageHandler(mapping, 6000, clock, alerts.append, letters, devices.append)
+        if general:
+            use_general_decoder(handler.decoder)
+        decoder = kafka_chunks.ChunkDecoder(handler, mapping, MappingSettings(batch_rows_max=45), 0, "session")
+        while left:
+            count, batches, dead_letters = decoder.decode(left, 5)
+            chunks.append((count, [(one.body, one.bytes) for one in batches], dead_letters))
+            left = left[count:]
+        return chunks, handler.counts, devices, {*alerts}
+
+    expected = run(general=True)
+    assert not as_columns
+    assert run(general=False) == expected
+    assert len(as_columns) > 10
 
 
 def test_names_of_new_devices_fill_a_batch_at_the_same_item_as_one_by_one():

@@ -47,6 +47,7 @@ from .decoding.availability import (
     STATE_TOPIC_ENDS,
     choose_state_parser,
     is_availability_topic,
+    may_have_availability_topic,
     read_announced_name,
     read_bridge_state,
     read_online_state,
@@ -115,6 +116,8 @@ class MappingMessageHandler:
             self._last_seen = LastSeenTimes()
 
         self._activity = DeviceActivity()
+        self._notes_topics = not mapping.kafka or mapping.preset == "zigbee2mqtt"
+        """Other keys of Kafka records say nothing about their devices, and there may be millions of them."""
         self._noted_topics: set[str] = set()
         self._topics_noted_until_s = 0.0
         self._reported_messages = self.counts.messages
@@ -321,7 +324,7 @@ class MappingMessageHandler:
         last_seen = self._last_seen
         if not is_direct:
             self._note_indirect(topic, payload, items, received_us, retained=retained)
-        if topic not in self._noted_topics:
+        if self._notes_topics and topic not in self._noted_topics:
             self._note_topics((topic, item.device) for item in items[:1])
 
         for item in items:
@@ -471,7 +474,7 @@ class MappingMessageHandler:
 
         Return that number, or 0 if their layouts differ. The caller must call `handle()` for the others.
         """
-        if any(map(self._may_tell_availability, {*topics})):
+        if may_have_availability_topic(topics, includes_status=self._offline_values is not None):
             return 0
         items = self.decoder.uniform.decode_records(topics, payloads, received_us)
         if items is None or self._may_end_values(items):
@@ -490,7 +493,7 @@ class MappingMessageHandler:
 
         if self._offline_values is not None:
             self._offline_values.follow_uniform(items, received_us)
-        if not self._noted_topics.issuperset(topics):
+        if self._notes_topics and not self._noted_topics.issuperset(topics):
             self._note_topics(zip(topics, items.devices, strict=False))
         self._activity.add_uniform(items, received_us, self._last_seen)
         self._report_name_collisions()

@@ -4,7 +4,6 @@ import json
 import math
 import random
 from collections import Counter
-from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -22,7 +21,7 @@ from stream_jobs.ingest.mappings.decoding.column_values import name_sibling
 from stream_jobs.ingest.mappings.decoding.decode import DecodedItem, MessageDecoder
 from stream_jobs.ingest.mappings.decoding.reading_collector import READINGS_MAX
 from stream_jobs.ingest.mappings.definition.config import parse_mappings
-from stream_jobs.ingest.mappings.kafka_source import reader as kafka_reader
+from stream_jobs.ingest.mappings.kafka_source import chunks as kafka_chunks
 from stream_jobs.ingest.mappings.liveness.sent_readings import SentReadings
 from stream_jobs.ingest.mappings.message_handler import MappingMessageHandler
 from stream_jobs.ingest.mappings.settings import MappingSettings
@@ -152,8 +151,8 @@ def test_fast_path_for_similar_records_gives_identical_batches_and_counts(rule, 
     device = "" if "device" in rule else 'device = "{1}"'
     (mapping,) = parse_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\nkafka = "s"\n{device}\n{rule}')
     generator, records, at_once = random.Random(seed), [], []
-    monkeypatch.setattr(kafka_reader, "UNIFORM_GROUP_SIZE", 4)
-    monkeypatch.setattr(kafka_reader, "CHUNK_BYTES_MAX", 30_000)
+    monkeypatch.setattr(kafka_chunks, "UNIFORM_GROUP_SIZE", 4)
+    monkeypatch.setattr(kafka_chunks, "CHUNK_BYTES_MAX", 30_000)
     monkeypatch.setattr(batch_rows, "_FULL_BYTES", generator.choice((700, 100_000)))
     usual = {} if device else {'"b"': ['"d1"', '"d 2"', '"d-2"']}
     for _ in range(60):
@@ -173,11 +172,11 @@ def test_fast_path_for_similar_records_gives_identical_batches_and_counts(rule, 
         clock, sent, heard, found, left = ManualClock(), [], [], [], records
         values, encoder = SentReadings(None, sent.append), DeadLetterEncoder(clock, sent.append)
         intake = MappingMessageHandler(mapping, 65536, clock, sent.append, encoder, heard.append, sent_readings=values)
-        with closing(kafka_reader.KafkaMapping(intake, MappingSettings(batch_rows_max=50), clock, print)) as reading:
-            while left:
-                taken, batches, letters = reading._decode_chunk(left, 5, "session")
-                found.append((taken, [(one.stream, one.body, one.bytes) for one in batches], letters))
-                left = left[taken:]
+        decoder = kafka_chunks.ChunkDecoder(intake, mapping, MappingSettings(batch_rows_max=50), 0, "session")
+        while left:
+            taken, batches, letters = decoder.decode(left, 5)
+            found.append((taken, [(one.stream, one.body, one.bytes) for one in batches], letters))
+            left = left[taken:]
         return found, intake.counts, heard, {*sent}, [values.list_readings(name) for name in ("one", "two", "a-b")]
 
     def noted(*what, take_alike=MappingMessageHandler.handle_uniform):

@@ -1,7 +1,7 @@
 """Recognize the messages in which a broker or a gateway says whether a device is online. No I/O."""
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from edgewater.errors import DecodeError
@@ -32,6 +32,13 @@ def choose_state_parser(payload_format: str) -> Parser:
 
 def is_availability_topic(topic: str) -> bool:
     return topic.endswith(_TOPIC_ENDS) or "DEATH/" in topic  # Sparkplug has NDEATH and DDEATH.
+
+
+def may_have_availability_topic(topics: Sequence[str], *, includes_status: bool) -> bool:
+    """Return False if no topic is one of availability, or with `includes_status` has one of STATE_TOPIC_ENDS."""
+    text = "\n".join([*topics, ""])
+    ends = STATE_TOPIC_ENDS if includes_status else _TOPIC_ENDS
+    return "DEATH/" in text or any(f"{end}\n" in text for end in ends)
 
 
 def read_announced_name(payload: bytes, parse: Parser = parse_payload) -> str | None:

@@ -8,9 +8,11 @@ Limits: a row's columns and their siblings must fit in one batch.
 
 import json
 import math
+import operator
 import re
 from collections.abc import Sequence
 from decimal import Decimal
+from types import NoneType
 from typing import Any
 
 from edgewater import limits
@@ -19,12 +21,14 @@ from edgewater.protocol.reading_values import convert_message_text, to_reading_v
 from edgewater.protocol.sibling_columns import OddCell, choose_sibling, fit_declared_type
 from stream_jobs.ingest.mappings.definition.rules import ColumnRule, MappingRule
 
-from .payload_times import parse_time_us
+from .payload_times import parse_time_us, parse_times_us
 from .payloads import find_field
 
 ROW_COLUMNS_MAX = limits.BATCH_COLUMNS_MAX - 2
 """The most columns and siblings in a batch, beside `ts` and `device`."""
 _INT64_END = 1 << 63
+_EXACT_INTEGER_END = 1 << 53
+_TIME_BYTES = 8
 _CELL_BYTES = 9
 _INTEGER = re.compile(r"[+-]?[0-9]+")
 
@@ -96,10 +100,65 @@ def _encode_utf8(text: str, column: ColumnRule) -> bytes:
         raise DecodeError(f"field {quote_value(column.path)} has a lone surrogate, which is not UTF-8 text") from None
 
 
+def convert_column(
+    column: ColumnRule, values: list[Any], rule: MappingRule, received_us: Sequence[int]
+) -> list[CellValue] | None:
+    """Return the cells for one field of many objects, or None if one is odd. Raise DecodeError like `build_row()`."""
+    types = {*map(type, values)}
+    if _has_declared_type(column, values, types):
+        return values
+    if column.type == "float64" and types <= {int, float} and max(map(abs, values)) < _EXACT_INTEGER_END:
+        return [*map(float, values)]
+    if column.type == "timestamp" and NoneType not in types:
+        times = parse_times_us(values, rule.timezone, received_us)
+        return None if times.invalid_indexes else [*times.times_us]
+
+    cells = [
+        None if value is None else _convert_cell(column, value, rule, at_us)
+        for value, at_us in zip(values, received_us, strict=True)
+    ]
+    return None if OddCell in map(type, cells) else cells
+
+
+def _has_declared_type(column: ColumnRule, values: list[Any], types: set[type]) -> bool:
+    """Return True if the values are their own cells. `measure_rows()` checks texts further."""
+    if NoneType in types:
+        types = types - {NoneType}
+        values = [value for value in values if value is not None]
+
+    match column.type:
+        case "float64" if types == {float}:
+            return math.isfinite(sum(values))
+        case "int64" if types == {int}:
+            return bool(min(values) >= -_INT64_END and max(values) < _INT64_END)
+        case "string":
+            return types <= {str}
+        case "bool":
+            return types <= {bool}
+    return not types
+
+
+def measure_rows(columns: Sequence[ColumnRule], cells: Sequence[list[Any]]) -> list[int] | None:
+    """Return each row's size as `build_row()` counts it, or None if that would reject one of the texts."""
+    sizes = [_TIME_BYTES + _CELL_BYTES * len(columns)] * len(cells[0])
+    for column, values in zip(columns, cells, strict=True):
+        if column.type != "string":
+            continue
+        texts = values if all(values) else [value or "" for value in values]
+        try:
+            text_sizes = [*map(len, texts if "".join(texts).isascii() else map(str.encode, texts))]
+        except UnicodeEncodeError:
+            return None
+        if max(text_sizes) > limits.STRING_BYTES_MAX:
+            return None
+        sizes = [*map(operator.add, sizes, text_sizes, strict=True)]
+    return sizes
+
+
 def build_row(value: Any, rule: MappingRule, received_us: int) -> tuple[tuple[CellValue, ...], int]:
     """Return an object's cells and their approximate size in a batch. Raise DecodeError if no batch can carry them."""
     cells: list[CellValue] = []
-    size = 8
+    size = _TIME_BYTES
     odd_cells = 0
     for column in rule.columns:
         field_value = find_field(value, column.path)

@@ -242,10 +242,10 @@ class MessageDecoder:
         if route is None or not (device := self.find_topic_device(topic)):
             return None
 
-        row, size = self.build_row({}, route.rule, topic, received_us, is_tombstone=True)
+        row, size = self._build_row({}, route.rule, topic, received_us, is_tombstone=True)
         return DecodedItem(device, received_us, True, {}, row, size)
 
-    def build_row(
+    def _build_row(
         self, fields: dict[str, Any], rule: MappingRule, topic: str, received_us: int, *, is_tombstone: bool = False
     ) -> tuple[tuple[CellValue, ...], int]:
         """Return the cells and their size. The key completes a row, but by itself gives one only for a tombstone."""
@@ -495,13 +495,15 @@ class MessageDecoder:
             if left_out.wanted is not None and not any(map(left_out.is_wanted, undecoded)):
                 return None  # In a replay of left-out values, this row is stored already.
 
-            row, size = self.build_row(find_column_fields(rule, value, nested, route.reading), rule, topic, received_us)
+            row, size = self._build_row(
+                find_column_fields(rule, value, nested, route.reading), rule, topic, received_us
+            )
             if all(cell is None for cell in row):
                 for path in undecoded:
                     left_out.add_undecoded(rule, path)
                 if undecoded or self._skips_unmatched or not has_column_field(rule, nested or value, route.reading):
                     return None
-                row, size = self.build_row({}, rule, topic, received_us, is_tombstone=True)
+                row, size = self._build_row({}, rule, topic, received_us, is_tombstone=True)
             device = device or self.resolve_device(rule, topic, field)
             return DecodedItem(device, at_us, measured_us is None, {}, row, size, dst_time=dst_time)
 

@@ -73,7 +73,7 @@ class DecodedItem(msgspec.Struct, frozen=True, gc=False):
 
 
 class UniformItems(NamedTuple):
-    """Items as columns. They have the same readings, or one reading and `names`, or else each is one of `rows`."""
+    """Items as columns. They have the same readings, or one reading and `names`, or else each is a row of `cells`."""
 
     devices: list[str]
     times_us: list[int]
@@ -82,15 +82,21 @@ class UniformItems(NamedTuple):
     readings: dict[str, list[float]]
     bytes: int
     """The approximate size of one item's readings in a batch."""
-    rows: Sequence[tuple[tuple[CellValue, ...], int]] = ()
-    """For a mapping with `columns`, the cells of each item and their approximate size in a batch."""
+    cells: Sequence[list[CellValue]] = ()
+    """For a mapping with `columns`, the cells of each column. None of them is odd."""
     texts: Map[str, list[str]] = MappingProxyType({})
     names: Sequence[str] = ()
     """The name of each item's only reading, if they differ. The column is then called ""."""
+    row_bytes: Sequence[int] = ()
+    """The approximate size in a batch of each row of `cells`."""
 
     @property
     def rows_per_item(self) -> int:
         return len(self.readings) + len(self.texts) or 1
+
+    def count_bytes(self, part: slice[int, int]) -> int:
+        """Return the approximate size of some items in a batch."""
+        return sum(self.row_bytes[part]) if self.cells else (part.stop - part.start) * self.bytes
 
     def name_reading(self, names: Sequence[str]) -> UniformItems:
         """Return the items with a name for the column "", if they have that. There is one name, or one for each."""
@@ -119,9 +125,10 @@ class UniformItems(NamedTuple):
             untimed,
             {name: pick(column) for name, column in self.readings.items()},
             self.bytes,
-            pick(self.rows) if self.rows else (),
+            [*map(pick, self.cells)],
             {name: pick(column) for name, column in self.texts.items()},
             pick(self.names) if self.names else (),
+            pick(self.row_bytes) if self.cells else (),
         )
 
 

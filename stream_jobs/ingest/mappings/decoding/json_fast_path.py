@@ -1,8 +1,7 @@
 """A fast path for the most common payload: a JSON object without arrays. No I/O.
 
 A device sends the same fields every time, so the effect of a rule on a layout of fields is computed once and cached.
-This is for messages that come alone; `uniform_decoder.py` reads those that come together. `read_flat_objects()` reads
-Kafka's records for a mapping with `columns`.
+This is for messages that come alone; `uniform_decoder.py` reads those that come together.
 
 Guarantees: the result is either exactly what the general path in `decode.py` would produce, or None, in which case that
 path is used.
@@ -13,7 +12,6 @@ CACHED_STRINGS_MAX strings are kept. A payload that is one object has at most PA
 
 import functools
 from collections.abc import Callable, Sequence
-from itertools import chain
 from typing import Any, NamedTuple
 
 import msgspec
@@ -33,12 +31,8 @@ PAYLOAD_BYTES_MAX = 4096
 assert PAYLOAD_BYTES_MAX <= STRING_BYTES_MAX  # No string is too long for a reading, so its conversion cannot fail.
 _EXACT_FLOAT_LIMIT = float(1 << 53)
 _NEGATIVE_LIMIT = -_EXACT_FLOAT_LIMIT
-_INTEGER_LIMIT = 1 << 63
 _BRACE, _QUOTE = b'{"'  # Searching bytes for a number is faster than for other bytes.
-_NUMBERS = (float, int, bool)
-_FlatObject = dict[str, float | int | bool | str | None]
 _parse_object = msgspec.json.Decoder(dict[str, Any]).decode
-_parse_flat = msgspec.json.Decoder(_FlatObject).decode
 
 ConvertedString = tuple[float | None, str | None]
 """A string's number and its text. Plain tuples unpack faster."""
@@ -163,48 +157,9 @@ class JsonFastPath:
         return _ObjectLayout(_count_quotes(values), fields, size, has_time_text)
 
 
-def read_flat_objects(payloads: Sequence[bytes]) -> tuple[list[dict[str, Any]], dict[str, list[Any]]] | None:
-    """Return flat objects that all have the same layout, and each field's values, or None for any other payloads."""
-    if (objects := _parse_flat_objects(payloads)) is None:
-        return None
-    fields = _split_into_fields(objects, b"".join(payloads), _count_quotes([*objects[0].values()]))
-    if fields is None:
-        return None
-
-    for column in fields.values():
-        if type(column[0]) in _NUMBERS and max(map(abs, column)) >= _INTEGER_LIMIT:
-            return None  # The general path keeps all digits of a longer integer.
-    return objects, fields
-
-
-def _parse_flat_objects(payloads: Sequence[bytes]) -> list[dict[str, Any]] | None:
-    if max(map(len, payloads)) > PAYLOAD_BYTES_MAX:
-        return None
-    try:
-        return [*map(_parse_flat, payloads)]
-    except DECODE_ERRORS:
-        return None
-
-
 def _count_quotes(values: list[Any]) -> int:
     """Return the number of quote characters in an object with these values. Each has a name, which is in quotes too."""
     return 2 * (len(values) + [*map(type, values)].count(str))
-
-
-def _split_into_fields(objects: list[dict[str, Any]], text: bytes, quotes: int) -> dict[str, list[Any]] | None:
-    """Return each field's values, or None unless all objects are like the first, which should have `quotes` quotes."""
-    names = [*objects[0]]
-    # No object with these fields and types has fewer quotes than that, so the total is enough to check.
-    if text.count(b'"') != quotes * len(objects) or [*chain.from_iterable(objects)] != names * len(objects):
-        return None
-
-    values = [*chain.from_iterable(map(dict.values, objects))]
-    fields = {name: values[index :: len(names)] for index, name in enumerate(names)}
-    for column in fields.values():
-        types = {*map(type, column)}
-        if len(types) > 1 and not types.issubset(_NUMBERS):
-            return None  # The layout of the first object does not hold for all.
-    return fields
 
 
 def _flatten(document: dict[str, Any]) -> tuple[list[Any], list[tuple[str, ...]]]:

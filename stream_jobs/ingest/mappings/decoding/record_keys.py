@@ -1,9 +1,11 @@
-"""Find the values of the columns that come from the key of a Kafka record."""
+"""Find the device and the values of the columns that come from the key of a Kafka record."""
 
 import re
+from collections.abc import Sequence
 from typing import Any
 
 from edgewater.errors import DecodeError
+from edgewater.protocol.names import are_own_devices, key_to_device
 from stream_jobs.ingest.mappings.definition.rules import ColumnRule, Mapping
 from stream_jobs.ingest.mappings.formats.encodings import JSON_FORMATS, Encoding, skip_json_header
 
@@ -27,6 +29,26 @@ class RecordKeys:
         """Return the index, the rule and the value of each key column, for the record that `topic` stands for."""
         key = self._decode(topic)
         return [(index, column, find_field(key, column.key_field)) for index, column in self._columns]
+
+    def read_whole_columns(self, topics: Sequence[str]) -> dict[int, list[Any]]:
+        """Like `read_columns()`, for many records. Return the values by the index of their column."""
+        if not self._columns:
+            return {}
+        keys_by_topic = {topic: self._decode(topic) for topic in dict.fromkeys(topics)}
+        keys = [keys_by_topic[topic] for topic in topics]
+        return {
+            index: [find_field(key, column.key_field) for key in keys] if column.key_field else keys
+            for index, column in self._columns
+        }
+
+    def name_devices(self, topics: Sequence[str]) -> list[str]:
+        """Return the device of each record, for a mapping whose device is the key and whose keys are no topics."""
+        start = len(self._mapping.kafka) + 1
+        keys = [topic[start:] for topic in topics]
+        if are_own_devices(keys):
+            return keys
+        devices = {topic: key_to_device(self._mapping.key_for_topic(topic)) for topic in dict.fromkeys(topics)}
+        return [devices[topic] for topic in topics]
 
     def _decode(self, topic: str) -> Any:
         mapping = self._mapping

@@ -5,7 +5,6 @@ or a report about its time, is left to that method. The messages of each device 
 """
 
 import functools
-import itertools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol
 
@@ -13,33 +12,33 @@ import msgspec
 
 from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
-from edgewater.protocol.own_times import OWN_TIME_KEYS
 from edgewater.protocol.streams import READINGS
 from stream_jobs.ingest.mappings.definition.rules import Mapping, MappingRule
 from stream_jobs.ingest.mappings.definition.topic_patterns import FieldGetter
 from stream_jobs.ingest.mappings.formats.encodings import Encoding, skip_json_header
 from stream_jobs.ingest.mappings.vendors.senml import is_senml
 
-from .column_values import CellValue
 from .decoded_items import ITEMS_MAX, UniformItems, make_picker
-from .json_fast_path import PAYLOAD_BYTES_MAX, read_flat_objects
+from .json_fast_path import PAYLOAD_BYTES_MAX
 from .json_shapes import JsonShape, ObjectColumns
 from .live_times import read_time_columns
 from .ordered_groups import group_in_order
-from .payloads import find_field, parse_payload
+from .payloads import parse_payload
 from .reading_collector import READINGS_MAX, TopicRoute
+from .record_columns import convert_objects, parse_json_objects, parse_objects, read_device_and_time_fields
+from .record_keys import RecordKeys
 from .shape_learner import Forecast, LearnedShape, ShapeLearner, allows_shapes
 
 RUN_MESSAGES_MIN = 8
 """Fewer messages are decoded faster one by one than as columns."""
 _ARRAY_OBJECTS_MIN = 6
-_EXACT_INTEGER_END = 1 << 53
 _split_array = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 
 class _GeneralDecoder(Protocol):
     mapping: Mapping
     encoding: Encoding
+    record_keys: RecordKeys
     skips_json_header: bool
     payload_bytes_max: int
     routes: dict[str, TopicRoute | None]
@@ -47,10 +46,6 @@ class _GeneralDecoder(Protocol):
     def get_route(self, topic: str) -> TopicRoute | None: ...
 
     def resolve_device(self, rule: MappingRule, topic: str, field: FieldGetter) -> str: ...
-
-    def build_row(
-        self, fields: dict[str, Any], rule: MappingRule, topic: str, received_us: int
-    ) -> tuple[tuple[CellValue, ...], int]: ...
 
 
 class RunPart(NamedTuple):
@@ -78,8 +73,8 @@ class UniformDecoder:
         mapping = general.mapping
         self._rule_ids: set[int] = set()
         """The rules that allow shapes."""
-        has_typed_rows = mapping.schema is not None and mapping.stream != READINGS
-        if is_enabled and (mapping.format == "json" or has_typed_rows):
+        has_object_rows = mapping.stream != READINGS and mapping.format not in ("influx", "sparkplug")
+        if is_enabled and (mapping.format == "json" or has_object_rows):
             self._rule_ids = {id(rule) for rule in mapping.rules if allows_shapes(rule)}
 
     # Runs of MQTT messages
@@ -188,11 +183,16 @@ class UniformDecoder:
         So a chunk that is read again ends at the same record, whether or not it is decoded as columns.
         """
         general = self._general
+        has_one_route = _has_one_route(general.mapping)
+        routed_topics = [general.mapping.kafka] if has_one_route else topics
         try:
-            routes = [route for topic in topics if (route := general.routes.get(topic) or general.get_route(topic))]
+            routes = [
+                route for topic in routed_topics if (route := general.routes.get(topic) or general.get_route(topic))
+            ]
+            devices = general.record_keys.name_devices(topics) if has_one_route else [route.device for route in routes]
         except RejectError:
             return None  # `decode()` finds the message that is at fault, and the reason.
-        if len(routes) < len(topics) or max(map(len, payloads)) > self._payload_bytes_max:
+        if len(routes) < len(routed_topics) or max(map(len, payloads)) > self._payload_bytes_max:
             return None  # A topic is skipped, or a payload is too large.
 
         rule = routes[0].rule
@@ -200,7 +200,6 @@ class UniformDecoder:
             return None
         if general.skips_json_header and payloads[0][:1] == b"\0":
             payloads = [*map(skip_json_header, payloads)]
-        devices = [route.device for route in routes]
         if rule.columns:
             return self._decode_rows(rule, topics, devices, payloads, received_us)
 
@@ -227,43 +226,19 @@ class UniformDecoder:
         received_us: Sequence[int],
     ) -> UniformItems | None:
         """Like `decode_records()`, for a mapping with `columns`."""
-        mapping = self._general.mapping
+        general = self._general
+        mapping = general.mapping
         if mapping.preset or mapping.ends_offline or rule.value or rule.items:
             return None
-        flat = read_flat_objects(payloads) if mapping.schema is None else self._read_typed_objects(rule, payloads)
-        if flat is None:
+        is_json = mapping.format == "json"
+        objects = parse_json_objects(payloads) if is_json else parse_objects(general.encoding.parse, payloads)
+        if objects is None or (fields := read_device_and_time_fields(rule, objects)) is None:
+            return None
+        if (columns := convert_objects(rule, objects, general.record_keys, topics, received_us)) is None:
             return None
 
-        objects, fields = flat
-        try:
-            rows = [*map(self._general.build_row, objects, itertools.repeat(rule), topics, received_us)]
-        except RejectError:
-            return None
-        if any(row.count(None) == len(row) for row, _ in rows):
-            return None  # Nothing in that message is mapped.
-        items = self._to_items(rule, topics, devices, ObjectColumns(len(rows), fields, {}, {}, 0), received_us)
-        return None if items is None else items._replace(rows=rows)
-
-    def _read_typed_objects(
-        self, rule: MappingRule, payloads: Sequence[bytes]
-    ) -> tuple[list[dict[str, Any]], dict[str, list[Any]]] | None:
-        """Like `read_flat_objects()`, for a format with a schema. The fields are those of the device and the time."""
-        try:
-            objects = [*map(self._general.encoding.parse, payloads)]
-        except DecodeError:
-            return None
-        if any(type(value) is not dict for value in objects):
-            return None
-
-        own_time_keys = OWN_TIME_KEYS if rule.finds_own_time and not rule.time else ()
-        present_keys = {*itertools.chain.from_iterable(objects)}.intersection(own_time_keys)
-        fields = {}
-        for path in {rule.time, *rule.device.fields, *present_keys} - {""}:
-            column = fields[path] = [find_field(value, path) for value in objects]
-            types = {*map(type, column)}
-            if types != {str} and not (types == {int} and max(map(abs, column)) < _EXACT_INTEGER_END):
-                return None
-        return objects, fields
+        items = self._to_items(rule, topics, devices, ObjectColumns(len(objects), fields, {}, {}, 0), received_us)
+        return None if items is None else items._replace(cells=columns.cells, row_bytes=columns.row_bytes)
 
     # Arrays
 
@@ -340,6 +315,13 @@ class UniformDecoder:
             return self._general.resolve_device(rule, topic, dict(zip(paths, values, strict=True)).get)
 
         return [*map(resolve, topics, *(fields[path] for path in paths), strict=True)]
+
+
+def _has_one_route(mapping: Mapping) -> bool:
+    """Return True if the keys of Kafka records decide only their devices. A new key then needs no route of its own."""
+    rule = mapping.rules[0]
+    depends_on_key = mapping.topic_in_key or mapping.ignore_topics or rule.reading.uses_levels_from(1)
+    return mapping.device_is_key and bool(rule.columns) and not depends_on_key
 
 
 def _select(run: _Run, indexes: Sequence[int]) -> _Run:

@@ -5,7 +5,7 @@ explicit mapping has one rule; a preset may have several.
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from collections.abc import Mapping as Map
 from dataclasses import dataclass, field
 from typing import Any
@@ -250,6 +250,16 @@ class Mapping:
             key = _AMBIGUOUS_BACKSLASH.sub(rb"\\x5c", key)  # Other backslashes stay, because `device` may use them.
         text = key.decode("utf-8", "backslashreplace")
         return text if self.topic_in_key else f"{self.kafka}/{text}"
+
+    def topics_for_keys(self, keys: Sequence[bytes]) -> list[str]:
+        """Return `topic_for_key()` of each key. A record without a key has an empty one."""
+        text = b"".join(keys)
+        if not all(keys) or len(text) > _KEY_BYTES_MAX or not text.isascii() or b"\\" in text:
+            topics = {key: self.topic_for_key(key) for key in dict.fromkeys(keys)}
+            return [topics[key] for key in keys]
+
+        prefix = "" if self.topic_in_key else f"{self.kafka}/"
+        return [prefix + key.decode() for key in keys]
 
     def key_for_topic(self, topic: str) -> bytes:
         """Return the key that `topic_for_key()` was given. Raise DecodeError if it may have been cut.

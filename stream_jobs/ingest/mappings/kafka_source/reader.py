@@ -13,15 +13,13 @@ committed once the rows are in the log.
 Rows are duplicated if the log, the mapping or its settings changed while a chunk was in flight, or if Kafka
 has lost the committed offsets. An edit that `set_handler()` passes takes effect between two chunks.
 
-Limits: one chunk of at most RECORDS_MAX records and about CHUNK_BYTES_MAX is processed at a time. After `stop()`, the
-thread exits within `stop_timeout_s` plus the timeouts of one call to the source and one to the log.
+Limits: one chunk of at most RECORDS_MAX records and about `chunks.CHUNK_BYTES_MAX` is processed at a time. After
+`stop()`, the thread exits within `stop_timeout_s` plus the timeouts of one call to the source and one to the log.
 """
 
 import contextlib
 import dataclasses
-import functools
 import logging
-import operator
 import secrets
 import select
 import threading
@@ -30,45 +28,29 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 
 from edgewater.errors import RetryError
-from edgewater.limits import MIB
-from edgewater.protocol.dead_letter_records import RecordOrigin, add_origin
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 from stream_jobs.cluster.hosts import qualify_name
-from stream_jobs.ingest.mappings.decoders.batches import DecoderBatch
-from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
-from stream_jobs.ingest.mappings.decoding.reading_collector import TopicRoute
-from stream_jobs.ingest.mappings.decoding.record_keys import CONTROL_BYTES, KEY_FORMAT_ADVICE
 from stream_jobs.ingest.mappings.definition.rules import Mapping
 from stream_jobs.ingest.mappings.message_handler import MappingMessageHandler
 from stream_jobs.ingest.mappings.settings import MappingSettings
 from stream_jobs.ingest.mappings.writing.append_queue import EncodedRecord, LogEntry
-from stream_jobs.ingest.mappings.writing.collector import BatchCollector
 from stream_jobs.ingest.mappings.writing.log_writer import MappingLogWriter
-from stream_jobs.ingest.mappings.writing.mapped_batch import MappedBatch, PendingMessage
 from stream_jobs.ingest.mappings.writing.marks import MarkWriter
 from stream_jobs.kafka.client import OFFSET_METADATA_BYTES_MAX, SourceOffset, TopicReader, TopicRecord
 from stream_jobs.kafka.client.access_check import AccessChecker
-from stream_jobs.kafka.schema_registry import RegistryError
 from stream_jobs.service_alerts import DataLoss
 
 from .checkpoints import VERSION_BATCH_PER_DEVICE, ChunkPlan, SingleSessionNumbering, compute_chunk_digest
-from .decoder_inputs import list_decoder_inputs
-from .earlier_spellings import EarlierTopicRoute
+from .chunks import ChunkDecoder, report_binary_keys
+from .decoder_wait import DecoderWait
 from .tied_times import TiedTimes, find_lookback_start
 
 _log = logging.getLogger(__name__)
 
-CHUNK_BYTES_MAX = 4 * MIB
-CHUNK_DEVICES = 250
-"""The maximum number of devices in a chunk of the earlier plan version, in which each device had its own batches."""
-UNIFORM_GROUP_SIZE = 250
-"""This many records are decoded at once if they have the same layout. The batches are the same as one by one."""
 _LOOKBACK_STEP = 250
 """This many earlier records are in memory at once while their ties are counted."""
-_TIMESTAMP_MIN_MS = 946_684_800_000
-"""2000-01-01. An earlier record timestamp is treated as missing."""
 _RETRY_S = (0.5, 5.0)
 _READ_TIMEOUT_S = 0.2
 _PARTITIONS_INTERVAL_S = 10.0
@@ -79,8 +61,6 @@ _PROBE_INTERVAL_S = 5.0
 """After this long without a record, the mapping checks that its cluster still answers."""
 _COMMIT_INTERVAL_S = 3600.0
 """Offsets are recommitted this often, because Kafka expires those of a group that commits nothing for a week."""
-
-_Chunk = tuple[int, list[MappedBatch], list[EncodedRecord]]
 
 
 class _UnfinishedError(Exception):
@@ -99,8 +79,7 @@ class KafkaMapping:
         self.waiting_for = ""
         self.unreadable_problem = ""
         """Which partitions are stuck at a batch that cannot be read, and why."""
-        self.registry_problem = ""
-        """Why the records wait for their schema."""
+        self._decoder_wait = DecoderWait(self._is_out_of_time)
         self.unacknowledged = 0
         self.failure: BaseException | None = None
 
@@ -142,6 +121,13 @@ class KafkaMapping:
     @property
     def is_starting(self) -> bool:
         return self.state == "connecting"
+
+    @property
+    def registry_problem(self) -> str:
+        return self._decoder_wait.registry_problem
+
+    def _is_out_of_time(self) -> bool:
+        return self._stopping.is_set() and time.monotonic() >= self._stop_at_s
 
     def can_continue_with(self, mapping: Mapping) -> bool:
         # A standby's reader has no position, and must start in the consumer group of the latest name.
@@ -381,24 +367,10 @@ class KafkaMapping:
         self, reader: TopicReader, partition: int, records: Sequence[TopicRecord], plan: ChunkPlan | None = None
     ) -> None:
         """Append the rows of these records, chunk by chunk. `plan` is an earlier process's plan for them."""
-        with self._await_decoders(reader, records, is_recovering=plan is not None).apply():
-            self._process_chunks(reader, partition, records, plan)
-
-    def _await_decoders(
-        self, reader: TopicReader, records: Sequence[TopicRecord], *, is_recovering: bool
-    ) -> DecoderBatch:
-        """Return the results of the user's decoders for these records. Wait while one is missing, or a schema."""
         backoff = Backoff(*_RETRY_S)
-        while True:
-            batch = DecoderBatch(list_decoder_inputs(self._handler, records))
-            while not batch.wait(_READ_TIMEOUT_S):
-                if self._stopping.is_set() and time.monotonic() >= self._stop_at_s:
-                    raise _UnfinishedError
-            if not batch.lacks_any(self.mapping.decoders) and self._fetch_schemas(records):
-                return batch
-
+        while (results := self._decoder_wait.prepare(self._handler, records)) is None:
             self.state = "connected"  # The outage must not hold up the start or a reload.
-            if not is_recovering:  # Some partitions would have no position yet.
+            if plan is None and not self._stopping.is_set():  # In a recovery, some partitions have no position yet.
                 self.marks.measure_lag(reader, self._positions)
             if self._stopping.wait(backoff.next_s()):
                 if self.is_removed:
@@ -408,23 +380,24 @@ class KafkaMapping:
             self._handler = self._latest_handler
             self.mapping = dataclasses.replace(self._handler.mapping, name=self.mapping.name)
 
+        with results.apply():
+            self._process_chunks(reader, partition, records, plan)
+
     def _process_chunks(
         self, reader: TopicReader, partition: int, records: Sequence[TopicRecord], plan: ChunkPlan | None
     ) -> None:
-        self._report_binary_keys(records)
+        report_binary_keys(self._handler, records)
         delays_us = self._ties[partition].compute_delays_us(records) if self.mapping.stores_tombstones else []
         while records:
             time_us = self._clock.time_us() if plan is None else plan.time_us
             by_device = plan is not None and plan.version == VERSION_BATCH_PER_DEVICE
             session = "" if by_device else f"mapping.{self.mapping.name}.{partition}"
-            record_count, batches, dead_letters = self._decode_chunk(records, time_us, session, delays_us, partition)
-            chunk_digest = compute_chunk_digest(self.log_writer.log_id, batches)
+            decoder = ChunkDecoder(self._handler, self.mapping, self._settings, partition, session)
+            record_count, batches, dead_letters = decoder.decode(records, time_us, delays_us)
+            log_id = self.log_writer.log_id
+            chunk_digest = compute_chunk_digest(log_id, batches)
             resumed = plan is not None and plan.digest == chunk_digest
-            if (
-                plan is not None
-                and not resumed
-                and (earlier := self._decode_as_earlier(records, plan, session, delays_us, partition))
-            ):
+            if plan and not resumed and (earlier := decoder.decode_as_earlier(records, plan, delays_us, log_id)):
                 record_count, batches, dead_letters = earlier
                 resumed = True
             end = records[record_count - 1].offset + 1
@@ -448,57 +421,6 @@ class KafkaMapping:
             delays_us = delays_us[record_count:]
             plan = None
 
-    def _fetch_schemas(self, records: Sequence[TopicRecord]) -> bool:
-        """Return False if the registry fails. This comes before any plan, so an outage never changes a chunk."""
-        decoder = self._handler.decoder
-        try:
-            decoder.encoding.fetch_schemas(record.value for record in records)
-            decoder.record_keys.encoding.fetch_schemas(record.key for record in records)
-        except RegistryError as error:
-            if not self.registry_problem:
-                _log.warning("mapping %s: %s", self.mapping.name, error)
-            self.registry_problem = f"waits for a schema: {error}; its records stay in {self.mapping.kafka}"
-            return False
-        self.registry_problem = ""
-        return True
-
-    def _report_binary_keys(self, records: Sequence[TopicRecord]) -> None:
-        """Report a problem if a column gets keys as text that are not text."""
-        has_text_keys = self.mapping.has_key_column and not self.mapping.key_format
-        if has_text_keys and CONTROL_BYTES.search(b"".join(record.key or b"" for record in records)):
-            text = f"stores keys with control bytes as text, which a join will not find; {KEY_FORMAT_ADVICE}"
-            self._handler.note_problem("binary-keys", text)
-
-    def _decode_as_earlier(
-        self, records: Sequence[TopicRecord], plan: ChunkPlan, session: str, delays_us: Sequence[int], partition: int
-    ) -> _Chunk | None:
-        """Return the chunk as 0.10 or a release before it has read it, if that gives the batches of `plan`."""
-        handler = self._handler
-        decoder = handler.decoder
-        for is_before_0_10 in (False, True):
-            handler.decoder = MessageDecoder(
-                dataclasses.replace(self.mapping, skip_unmatched=True),
-                self._settings.payload_bytes_max,
-                owners=handler.owner_file.owners,
-                route_type=EarlierTopicRoute if is_before_0_10 else TopicRoute,
-                schemas_from=decoder,
-            )
-            try:
-                record_count, batches, dead_letters = self._decode_chunk(
-                    records,
-                    plan.time_us,
-                    session,
-                    () if is_before_0_10 else delays_us,
-                    partition,
-                    skips_tombstones=is_before_0_10,
-                )
-            finally:
-                handler.decoder = decoder
-
-            if compute_chunk_digest(self.log_writer.log_id, batches) == plan.digest:
-                return record_count, batches, dead_letters
-        return None
-
     def _commit_plan(self, reader: TopicReader, partition: int, first_offset: int, plan: ChunkPlan) -> None:
         """Commit the plan of a chunk, along with the positions that other partitions have reached."""
         metadata = plan.to_metadata()
@@ -508,67 +430,6 @@ class KafkaMapping:
         other_offsets = {other: SourceOffset(self._positions[other]) for other in self._uncommitted}
         reader.commit({**other_offsets, partition: SourceOffset(first_offset, metadata)})
         self._uncommitted.clear()
-
-    def _decode_chunk(
-        self,
-        records: Sequence[TopicRecord],
-        time_us: int,
-        session: str,
-        delays_us: Sequence[int] = (),
-        partition: int = 0,
-        *,
-        skips_tombstones: bool = False,
-    ) -> _Chunk:
-        """Decode the next chunk, and return its number of records, its batches and its dead letters.
-
-        The same records always give the same result. All batches use the producer name `session`; if that is empty,
-        each device has its own batches. `delays_us`, unless it is empty, is added to the records' timestamps.
-        """
-        session_of = (lambda _: session) if session else None
-        collector = BatchCollector(self._settings.batch_rows_max, session_of)
-        dead_letters = []
-        record_count = 0
-        devices: set[str] = set()
-        stores_tombstones = self.mapping.stores_tombstones and not skips_tombstones
-        topic_of = functools.cache(self.mapping.topic_for_key)
-        add_alike = functools.partial(collector.add_uniform, self.mapping, session, bytes_max=CHUNK_BYTES_MAX)
-
-        for first in range(0, len(records), UNIFORM_GROUP_SIZE):
-            group = records[first : first + UNIFORM_GROUP_SIZE]
-            topics = [topic_of(record.key) for record in group]
-            payloads = [record.value or b"" for record in group]
-            received_us = [
-                ms * 1000 if (ms := record.timestamp or 0) >= _TIMESTAMP_MIN_MS else time_us for record in group
-            ]
-            if delays_us:
-                received_us = [*map(operator.add, received_us, delays_us[first : first + len(group)], strict=True)]
-
-            added = self._handler.handle_uniform(topics, payloads, received_us, add_alike) if session else 0
-            record_count += added
-            for topic, payload, at_us in zip(topics[added:], payloads[added:], received_us[added:], strict=True):
-                if (not session and len(devices) >= CHUNK_DEVICES) or collector.bytes >= CHUNK_BYTES_MAX:
-                    break
-                record = records[record_count]
-                record_count += 1
-                if session and (array := self._handler.handle_array(topic, payload, at_us)) is not None:
-                    collector.add_uniform(self.mapping, session, array)
-                    continue
-                if stores_tombstones and record.value is None and record.key:
-                    items, letters = self._handler.handle_tombstone(topic, at_us)
-                else:
-                    items, letters = self._handler.handle(topic, payload, at_us)
-                if letters:
-                    origin = RecordOrigin(f"{self.mapping.kafka}/{partition}", record.offset, record.key, at_us)
-                    dead_letters += [EncodedRecord("", topic, add_origin(letter, origin), None) for letter in letters]
-                for item in items:
-                    collector.add(self.mapping, item, PendingMessage())
-                    devices.add(item.device)
-            if record_count < first + len(group):
-                break  # The chunk is full.
-
-        self._handler.owner_file.save()
-        self._handler.report_activity()
-        return record_count, collector.take_batches(everything=True), dead_letters
 
     # The log
 

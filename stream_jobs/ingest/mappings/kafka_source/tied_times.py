@@ -34,16 +34,20 @@ class TiedTimes:
 
     def compute_delays_us(self, records: Sequence[TopicRecord]) -> list[int]:
         """Take the partition's next records, and return the delay of each."""
-        delays_us = []
+        counts = []
+        current, previous, block_end = self._current, self._previous, self._block_end
         for record in records:
-            if record.offset >= self._block_end:
+            if record.offset >= block_end:
                 self._start_block(record.offset)
+                current, previous, block_end = self._current, self._previous, self._block_end
             tie = record.key, record.timestamp
-            count = self._current.get(tie, 0)
-            self._current[tie] = count + 1
-            count += self._previous.get(tie, 0)
-            delays_us.append(min(_DELAY_US_MAX, count))
-        return delays_us
+            count = current.get(tie, 0)
+            current[tie] = count + 1
+            counts.append(count + previous.get(tie, 0))
+
+        if max(counts, default=0) <= _DELAY_US_MAX:
+            return counts
+        return [min(count, _DELAY_US_MAX) for count in counts]
 
     def _start_block(self, offset: int) -> None:
         is_next_block = offset < self._block_end + BLOCK_RECORDS

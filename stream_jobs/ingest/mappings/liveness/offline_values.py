@@ -63,7 +63,7 @@ class OfflineValues:
 
     def may_end_values(self, items: UniformItems) -> bool:
         """Return True if these items need `follow_message()`, as do the messages of STATE_TOPIC_ENDS."""
-        return bool(items.rows or (self._offline_devices and not self._offline_devices.isdisjoint(items.devices)))
+        return bool(items.cells or (self._offline_devices and not self._offline_devices.isdisjoint(items.devices)))
 
     def follow_uniform(self, items: UniformItems, received_us: Sequence[int]) -> None:
         """Note the items of messages that cannot end a value."""

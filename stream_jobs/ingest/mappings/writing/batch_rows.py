@@ -60,7 +60,7 @@ class BatchColumns:
         self._values: list[float] = []
         self._texts = _create_dictionary()
         self._text_codes: list[int] = []
-        self._rows: list[tuple[Any, ...]] = []
+        self._cells: list[list[Any]] = [[] for _ in mapping.rules[0].columns]
         self._odd_cells: dict[tuple[int, str], dict[int, Any]] = {}
         """The odd values by row number, for each index of a column and type of its sibling."""
         self.bytes = 0
@@ -95,7 +95,8 @@ class BatchColumns:
             row = item.row
             if OddCell in map(type, row):
                 row = self._set_odd_cells_aside(row)
-            self._rows.append(row)
+            for column, cell in zip(self._cells, row, strict=True):
+                column.append(cell)
             # The next row could add a sibling for every column.
             is_full = bool(self._odd_cells) and len(self._odd_cells) + 2 * len(item.row) > ROW_COLUMNS_MAX
 
@@ -110,25 +111,27 @@ class BatchColumns:
         cells = list(row)
         for index, cell in enumerate(row):
             if isinstance(cell, OddCell):
-                self._odd_cells.setdefault((index, cell.type), {})[len(self._rows)] = cell.value
+                self._odd_cells.setdefault((index, cell.type), {})[len(self)] = cell.value
                 cells[index] = None
         return tuple(cells)
 
     def _get_columns(self, items: UniformItems) -> Map[str, list[Any]]:
         return items.texts if self.stream == READINGS_TEXT else items.readings
 
-    def count_fitting(self, items: UniformItems, rows_max: int) -> int:
-        """Return a number of these items of which only the last one can fill the batch. It is at least 1."""
-        by_rows = (rows_max - len(self)) // len(self._get_columns(items))
-        by_bytes = (_FULL_BYTES - self.bytes - self._device_bytes) // (items.bytes + limits.DEVICE_ID_CHARACTERS_MAX)
+    def count_fitting(self, items: UniformItems, item_bytes_max: int, rows_max: int) -> int:
+        """Return a number of these items of which only the last one can fill the batch. It is at least 1.
+
+        No item is larger than `item_bytes_max`, with the name of its device.
+        """
+        by_rows = (rows_max - len(self)) // (len(self._get_columns(items)) or 1)
+        by_bytes = (_FULL_BYTES - self.bytes - self._device_bytes) // item_bytes_max
         return max(1, min(by_rows, by_bytes))
 
     def add_uniform(self, items: UniformItems, part: slice, rows_max: int) -> bool:
         """Add a part of the items that `count_fitting()` allows, and return True if the batch is now full."""
         devices = items.devices[part]
-        columns = self._get_columns(items)
-        width = len(columns)
-        self.bytes += len(devices) * items.bytes
+        width = len(self._get_columns(items)) or 1
+        self.bytes += items.count_bytes(part)
 
         try:
             device_codes = [*map(self._devices.__getitem__, devices)]
@@ -143,17 +146,25 @@ class BatchColumns:
         self._times += items.times_us[part]
         self._row_counts += [width] * len(devices)
         self._row_count += width * len(devices)
+        if items.cells:
+            for column, cells in zip(self._cells, items.cells, strict=True):
+                column.extend(cells[part])
+        else:
+            self._add_readings(items, part, len(devices))
+        return len(self) >= rows_max or self.bytes + self._device_bytes >= _FULL_BYTES
+
+    def _add_readings(self, items: UniformItems, part: slice, count: int) -> None:
+        columns = self._get_columns(items)
         if items.names:
             self._codes += [self._names[name] for name in items.names[part]]
         else:
-            self._codes += [self._names[name] for name in columns] * len(devices)
+            self._codes += [self._names[name] for name in columns] * count
 
         values = _interleave([column[part] for column in columns.values()])
         if self.stream == READINGS_TEXT:
             self._text_codes += map(self._texts.__getitem__, values)
         else:
             self._values += values
-        return len(self) >= rows_max or self.bytes + self._device_bytes >= _FULL_BYTES
 
     def encode_body(self) -> bytes:
         columns: list[Column] = [timestamp_column("ts", self._repeat_for_rows("q", self._times))]
@@ -165,7 +176,7 @@ class BatchColumns:
             columns.append(_build_dictionary("value", self._text_codes, self._texts))
         else:
             rules = self._mapping.rules[0].columns
-            for rule, values in zip(rules, zip(*self._rows, strict=True), strict=True):
+            for rule, values in zip(rules, self._cells, strict=True):
                 columns.append(build_column(rule.name, rule.type, values))
             for (index, sibling_type), odd_values in self._odd_cells.items():
                 cells = [odd_values.get(number) for number in range(len(self))]

@@ -126,19 +126,7 @@ class BatchCollector:
 
         They must have no texts. The batches are the same as with `add()` and a separate message for each.
         """
-        if items.rows:
-            return self._add_rows(mapping, session, items, bytes_max)
         return self._add_uniform((session, id(mapping), mapping.stream), mapping, items, None, bytes_max)
-
-    def _add_rows(self, mapping: Mapping, session: str, items: UniformItems, bytes_max: int) -> int:
-        """Rows differ in size, so each can be the one that fills a batch."""
-        key = (session, id(mapping), mapping.stream)
-        for index, (row, size) in enumerate(items.rows):
-            if self.bytes >= bytes_max:
-                return index
-            item = DecodedItem(items.devices[index], items.times_us[index], False, {}, row, size)
-            self._add(key, mapping, item, PendingMessage())
-        return len(items.rows)
 
     def _add_uniform(
         self,
@@ -149,22 +137,25 @@ class BatchCollector:
         bytes_max: int,
     ) -> int:
         added = 0
+        item_bytes_max = max(items.row_bytes, default=items.bytes)
+        device_bytes_max = max(map(len, items.devices), default=0)
         while added < len(items.devices) and self.bytes < bytes_max:
             _, rows, messages = self._open.get(key) or self._open_batch(key, mapping)
             count = min(
                 len(items.devices) - added,
-                rows.count_fitting(items, self._rows_max),
-                max(1, (bytes_max - self.bytes) // (items.bytes + MESSAGE_BYTES)),
+                rows.count_fitting(items, item_bytes_max + device_bytes_max, self._rows_max),
+                max(1, (bytes_max - self.bytes) // (item_bytes_max + MESSAGE_BYTES)),
             )
 
-            self.bytes += count * items.bytes
+            part = slice(added, added + count)
+            self.bytes += items.count_bytes(part)
             if message is None:
                 messages += [PendingMessage()] * count
                 self.bytes += count * MESSAGE_BYTES
             else:
                 self._add_message(messages, message)
 
-            if rows.add_uniform(items, slice(added, added + count), self._rows_max):
+            if rows.add_uniform(items, part, self._rows_max):
                 self._close_batch(key)
             added += count
         return added
