@@ -1,15 +1,15 @@
-"""Compare Edgewater with other stream processors at computing per-device, per-minute means of JSON messages in Kafka.
+"""Compare Edgewater with Pathway at computing per-device, per-minute means of JSON messages in Kafka.
 
     python benchmarks/jobs.py [--messages 1000000] [--runs 3] [--peers PYTHON]
     python benchmarks/jobs.py --quick
 
 The topic has 4 partitions on the embedded Kafka server, with single-reading messages from 1,000 devices. Each program
 reads it from the beginning and is timed from its start to the last mean. Edgewater writes the readings and means to the
-lake exactly once. The others only count and write nothing.
+lake exactly once. Pathway only counts and writes nothing. `topic_to_topic.py` has the comparison with other peers.
 
-`--peers` names a Python interpreter with the other processors. Without it, only Edgewater runs. To create one:
+`--peers` names a Python interpreter with Pathway. Without it, only Edgewater runs. This one has all benchmarks' peers:
 
-    python -m venv peers
+    python3.12 -m venv peers
     peers/bin/pip install quixstreams bytewax pathway opentelemetry-sdk==1.38.0
 
 The exit status is 1 if Edgewater's means are wrong or a peer misses messages. A run times out after TIMEOUT_S.
@@ -40,49 +40,6 @@ TIMEOUT_S = 600.0
 TOPIC = "meters"
 CONFIG = f'[[mappings]]\nname = "meters"\nkafka = "{TOPIC}"\ndevice = "{{1}}"\ntime = "ts"\nfields = ["value"]\n'
 PEERS = {
-    "Quix Streams": """
-import sys, tempfile
-from quixstreams import Application
-from quixstreams.dataframe.windows import Mean
-servers, topic, wanted = sys.argv[1], sys.argv[2], int(sys.argv[3])
-app = Application(broker_address=servers, consumer_group="quix-" + sys.argv[4], auto_offset_reset="earliest",
-                  state_dir=tempfile.mkdtemp(), loglevel="ERROR")
-source = app.topic(topic, value_deserializer="json", timestamp_extractor=lambda value, *_: value["ts"])
-seen = 0
-def count(value):
-    global seen
-    seen += 1
-    if seen == wanted:
-        print(seen, flush=True)
-        app.stop()
-frame = app.dataframe(source).tumbling_window(60_000).agg(mean=Mean("value")).current()
-frame.update(count)
-app.run()
-""",
-    "Bytewax": """
-import sys, json
-from datetime import datetime, timedelta, timezone
-import bytewax.operators as op
-import bytewax.operators.windowing as win
-from bytewax.connectors.kafka import KafkaSource
-from bytewax.dataflow import Dataflow
-from bytewax.testing import TestingSink, cluster_main
-servers, topic, wanted = sys.argv[1], sys.argv[2], int(sys.argv[3])
-out = []
-flow = Dataflow("bench")
-stream = op.input("in", flow, KafkaSource([servers], [topic], tail=False, batch_size=1000))
-def parsed(message):
-    found = json.loads(message.value)
-    return message.key.decode(), (datetime.fromtimestamp(found["ts"] / 1000, timezone.utc), found["value"])
-keyed = op.map("parse", stream, parsed)
-clock = win.EventClock(ts_getter=lambda found: found[0], wait_for_system_duration=timedelta(minutes=10))
-windower = win.TumblingWindower(length=timedelta(minutes=1), align_to=datetime(2026, 1, 1, tzinfo=timezone.utc))
-means = win.fold_window("mean", keyed, clock, windower, lambda: (0, 0.0), lambda a, v: (a[0] + 1, a[1] + v[1]),
-                        lambda a, b: (a[0] + b[0], a[1] + b[1]), ordered=False)
-op.output("out", means.down, TestingSink(out))
-cluster_main(flow, [], 0)
-print(sum(count for _, (_, (count, _)) in out), flush=True)
-""",
     "Pathway": """
 import os, sys
 import pathway as pw
@@ -171,7 +128,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--messages", type=int, default=1_000_000)
     parser.add_argument("--runs", type=int, default=3)
-    parser.add_argument("--peers", type=Path, help="a Python that has the others")
+    parser.add_argument("--peers", type=Path, help="a Python that has Pathway")
     parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
     arguments = parser.parse_args()
     if arguments.quick:

@@ -25,13 +25,13 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.jobs import PARTITIONS
 from benchmarks.support.measure import median, print_table
 from benchmarks.support.site_project import THIS_CODE
-from benchmarks.topic_to_topic import PEER, TIMEOUT_S, create_service, read_ended_cpu_s, start_log, wait_for
+from benchmarks.support.topics import PARTITIONS, TIMEOUT_S, create_service, read_ended_cpu_s, start_log, wait_for
 from tests.support.data.serializers import SHOP_FILES, create_avro_writer, create_protobuf_writer, record_schema
 from tests.support.services.schema_registry import FakeRegistry
 
+PEER = "Quix Streams"
 FEW_RECORDS = 1000
 CUSTOMERS = 1000
 AVRO_SCHEMA = record_schema(

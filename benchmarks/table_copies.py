@@ -5,7 +5,7 @@
 
 Each receiver gets orders of four columns in batches like those of an export. It inserts them, then changes all, and
 then deletes all. The figures are the elapsed time and this process's CPU time, with connecting. Finding and recording
-the rows is left out, and is part of `topic_to_topic.py`. PostgreSQL runs without `fsync`, and Kafka is the embedded
+the rows is left out, and is part of `exported_rows.py`. PostgreSQL runs without `fsync`, and Kafka is the embedded
 log. The exit status is 1 if a copy is wrong.
 """
 
@@ -27,9 +27,9 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.stateful_kafka import read_topic
+from benchmarks.exported_rows import check_orders, create_order
 from benchmarks.support.measure import print_table
-from benchmarks.topic_to_topic import check_orders, count_output, create_order, start_log
+from benchmarks.support.topics import count_output, read_topic, start_log
 from edgewater_server.alarms.definition.config_types import Receiver
 from edgewater_server.alarms.exports.result_export import ROWS_MAX
 from edgewater_server.alarms.receivers import check_connection
