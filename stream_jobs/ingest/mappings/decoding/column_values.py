@@ -10,7 +10,7 @@ import json
 import math
 import operator
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from decimal import Decimal
 from types import NoneType
 from typing import Any
@@ -102,8 +102,8 @@ def _encode_utf8(text: str, column: ColumnRule) -> bytes:
 
 def convert_column(
     column: ColumnRule, values: list[Any], rule: MappingRule, received_us: Sequence[int]
-) -> list[CellValue] | None:
-    """Return the cells for one field of many objects, or None if one is odd. Raise DecodeError like `build_row()`."""
+) -> list[CellValue]:
+    """Return the cells for one field of many objects: `values` itself, if they fit. Raise DecodeError for a bad one."""
     types = {*map(type, values)}
     if _has_declared_type(column, values, types):
         return values
@@ -111,13 +111,13 @@ def convert_column(
         return [*map(float, values)]
     if column.type == "timestamp" and NoneType not in types:
         times = parse_times_us(values, rule.timezone, received_us)
-        return None if times.invalid_indexes else [*times.times_us]
+        if not times.invalid_indexes:
+            return [*times.times_us]
 
-    cells = [
+    return [
         None if value is None else _convert_cell(column, value, rule, at_us)
         for value, at_us in zip(values, received_us, strict=True)
     ]
-    return None if OddCell in map(type, cells) else cells
 
 
 def _has_declared_type(column: ColumnRule, values: list[Any], types: set[type]) -> bool:
@@ -138,9 +138,19 @@ def _has_declared_type(column: ColumnRule, values: list[Any], types: set[type]) 
     return not types
 
 
-def measure_rows(columns: Sequence[ColumnRule], cells: Sequence[list[Any]]) -> list[int] | None:
-    """Return each row's size as `build_row()` counts it, or None if that would reject one of the texts."""
+def measure_rows(
+    columns: Sequence[ColumnRule], cells: Sequence[list[Any]], odd_indexes: Collection[int]
+) -> list[int] | None:
+    """Return each row's size as `build_row()` counts it, or None if that may reject one of the rows.
+
+    `odd_indexes` are those of the columns that have an odd cell.
+    """
+    if len(columns) + len(odd_indexes) > ROW_COLUMNS_MAX:
+        return None
+
     sizes = [_TIME_BYTES + _CELL_BYTES * len(columns)] * len(cells[0])
+    for index in odd_indexes:
+        sizes = [size + _measure_sibling(cell) for size, cell in zip(sizes, cells[index], strict=True)]
     for column, values in zip(columns, cells, strict=True):
         if column.type != "string":
             continue
@@ -153,6 +163,12 @@ def measure_rows(columns: Sequence[ColumnRule], cells: Sequence[list[Any]]) -> l
             return None
         sizes = [*map(operator.add, sizes, text_sizes, strict=True)]
     return sizes
+
+
+def _measure_sibling(cell: CellValue) -> int:
+    if not isinstance(cell, OddCell):
+        return 0
+    return _CELL_BYTES + (len(cell.value.encode()) if isinstance(cell.value, str) else 0)
 
 
 def build_row(value: Any, rule: MappingRule, received_us: int) -> tuple[tuple[CellValue, ...], int]:

@@ -83,12 +83,13 @@ class UniformItems(NamedTuple):
     bytes: int
     """The approximate size of one item's readings in a batch."""
     cells: Sequence[list[CellValue]] = ()
-    """For a mapping with `columns`, the cells of each column. None of them is odd."""
+    """For a mapping with `columns`, the cells of each column."""
     texts: Map[str, list[str]] = MappingProxyType({})
     names: Sequence[str] = ()
     """The name of each item's only reading, if they differ. The column is then called ""."""
     row_bytes: Sequence[int] = ()
     """The approximate size in a batch of each row of `cells`."""
+    has_odd_cells: bool = False
 
     @property
     def rows_per_item(self) -> int:
@@ -129,6 +130,7 @@ class UniformItems(NamedTuple):
             {name: pick(column) for name, column in self.texts.items()},
             pick(self.names) if self.names else (),
             pick(self.row_bytes) if self.cells else (),
+            self.has_odd_cells,
         )
 
 

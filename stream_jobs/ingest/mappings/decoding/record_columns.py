@@ -1,7 +1,7 @@
 """Turn the payloads of many Kafka records into the columns of a mapping with `columns`, in any format. No I/O.
 
 The objects may differ in their fields, and may be nested. A function returns None if one of the records needs the
-general decoder, because it gives a dead letter, a sibling column or no row.
+general decoder, because it gives a dead letter or no row.
 """
 
 import itertools
@@ -14,6 +14,7 @@ import msgspec
 from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.own_times import OWN_TIME_KEYS
+from edgewater.protocol.sibling_columns import OddCell
 from stream_jobs.ingest.mappings.definition.rules import MappingRule
 
 from .column_values import CellValue, convert_column, measure_rows
@@ -30,6 +31,7 @@ type Objects = list[dict[str, Any]]
 class RecordColumns(NamedTuple):
     cells: list[list[CellValue]]
     row_bytes: list[int]
+    has_odd_cells: bool
 
 
 def parse_json_objects(payloads: Sequence[bytes]) -> Objects | None:
@@ -86,22 +88,24 @@ def convert_objects(
 ) -> RecordColumns | None:
     """Return a row for each object. `topics` stand for the records' keys."""
     cells = []
+    odd_indexes = []
     try:
         key_values = keys.read_whole_columns(topics)
         for index, column in enumerate(rule.columns):
             values = key_values[index] if column.is_key else _read_field(objects, column.path)
-            if (column_cells := convert_column(column, values, rule, received_us)) is None:
-                return None
+            column_cells = convert_column(column, values, rule, received_us)
+            if column_cells is not values and OddCell in map(type, column_cells):
+                odd_indexes.append(index)
             cells.append(column_cells)
     except RejectError:
         return None  # `decode()` finds the record that is at fault, and the reason.
 
     if _has_empty_row([column for index, column in enumerate(cells) if index not in key_values]):
         return None
-    row_bytes = measure_rows(rule.columns, cells)
+    row_bytes = measure_rows(rule.columns, cells, odd_indexes)
     if row_bytes is None or max(row_bytes) > ITEM_BYTES_MAX:
         return None
-    return RecordColumns(cells, row_bytes)
+    return RecordColumns(cells, row_bytes, bool(odd_indexes))
 
 
 def _has_empty_row(columns: list[list[CellValue]]) -> bool:

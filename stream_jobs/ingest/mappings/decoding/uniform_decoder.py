@@ -238,7 +238,9 @@ class UniformDecoder:
             return None
 
         items = self._to_items(rule, topics, devices, ObjectColumns(len(objects), fields, {}, {}, 0), received_us)
-        return None if items is None else items._replace(cells=columns.cells, row_bytes=columns.row_bytes)
+        if items is None:
+            return None
+        return items._replace(cells=columns.cells, row_bytes=columns.row_bytes, has_odd_cells=columns.has_odd_cells)
 
     # Arrays
 

@@ -127,7 +127,7 @@ class BatchColumns:
         by_bytes = (_FULL_BYTES - self.bytes - self._device_bytes) // item_bytes_max
         return max(1, min(by_rows, by_bytes))
 
-    def add_uniform(self, items: UniformItems, part: slice, rows_max: int) -> bool:
+    def add_uniform(self, items: UniformItems, part: slice[int, int], rows_max: int) -> bool:
         """Add a part of the items that `count_fitting()` allows, and return True if the batch is now full."""
         devices = items.devices[part]
         width = len(self._get_columns(items)) or 1

@@ -126,7 +126,17 @@ class BatchCollector:
 
         They must have no texts. The batches are the same as with `add()` and a separate message for each.
         """
-        return self._add_uniform((session, id(mapping), mapping.stream), mapping, items, None, bytes_max)
+        key = (session, id(mapping), mapping.stream)
+        if not items.has_odd_cells:
+            return self._add_uniform(key, mapping, items, None, bytes_max)
+
+        # Each of these rows can add a sibling column, and so fill its batch.
+        rows = zip(items.devices, items.times_us, zip(*items.cells, strict=True), items.row_bytes, strict=True)
+        for index, (device, time_us, row, size) in enumerate(rows):
+            if self.bytes >= bytes_max:
+                return index
+            self._add(key, mapping, DecodedItem(device, time_us, False, {}, row, size), PendingMessage())
+        return len(items.devices)
 
     def _add_uniform(
         self,
