@@ -54,7 +54,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import lake
 from benchmarks.support.measure import TreeMeter, median, percentile, print_table
 from benchmarks.support.site_project import THIS_CODE
-from benchmarks.support.topic_jobs.systems import QUIX_STREAMS, Edgewater, Peer, Run, System, start_warm_run
+from benchmarks.support.topic_jobs.systems import QUIX_STREAMS, Edgewater, Peer, Run, System, start_run
 from benchmarks.support.topic_jobs.workloads import CUSTOMERS, WORKLOADS, Workload
 from benchmarks.support.topics import PARTITIONS, TIMEOUT_S, wait_for
 from lake.refresh.stored_tables import INTERVAL_S
@@ -63,7 +63,7 @@ from tests.support.services.released import released_program
 MESSAGES_PER_S = 200
 SETTLE_S = 1.0
 """The pause after the first burst's results, in which a system finishes with that burst."""
-BURST_LEAD_S = 8.0
+BURST_LEAD_S = 6.0
 """How long before a stored table's refresh a burst is sent, for each 100,000 messages."""
 BURST_RUN_S = 20.0
 """The time that is allowed for another run while a burst waits for that, for each 100,000 messages."""
@@ -99,23 +99,31 @@ def wait_for_refresh(run: Run) -> None:
     """Wait until the stored table has all results. The export of a join does not wait for that."""
     expected = run.compute_expected().total()
     with lake.open(run.folder / "lake") as here:
-        wait_for(lambda: here.snapshot().rows("results") >= expected, run.services.values(), "the refresh")
+
+        def is_refreshed() -> bool:
+            snapshot = here.snapshot()
+            return "results" in snapshot.tables and snapshot.rows("results") >= expected
+
+        wait_for(is_refreshed, run.services.values(), "the refresh")
 
 
 def measure_burst(burst: Burst, pause_until: Callable[[float], None]) -> Figures:
     """Return the CPU seconds of a second burst, which may be empty, and of the shutdown."""
     first_burst, second_burst = burst.workload.create_bursts(burst.messages)
-    with start_warm_run(burst.system, burst.workload, first_burst) as run:
+    with start_run(burst.system, burst.workload, first_burst) as run:
         if burst.has_stored_table:
             wait_for_refresh(run)
+        refreshed_s = time.monotonic()
+        run.wait_for_results()
         if burst.waits_for_refresh:
             # A minute of idle services would otherwise count as the cost of the burst.
-            pause_until(time.monotonic() + INTERVAL_S - SETTLE_S - scale(BURST_LEAD_S, burst.messages))
+            pause_until(refreshed_s + INTERVAL_S - SETTLE_S - scale(BURST_LEAD_S, burst.messages))
         time.sleep(SETTLE_S)
 
         before = run.read_cpu_times()
         log_meter = TreeMeter(run.log.pid)
         log_meter.restart()
+        sent_s = time.monotonic()
         run.send(second_burst)
         run.wait_for_results()
         if burst.has_stored_table:
@@ -123,7 +131,11 @@ def measure_burst(burst: Burst, pause_until: Callable[[float], None]) -> Figures
 
         times = {name: cpu_s - before[name] for name, cpu_s in run.stop().items()}
         times |= {ALL: sum(times.values()), KAFKA: log_meter.read().cpu_s}
+        elapsed_s = time.monotonic() - sent_s
         run.check_results()
+
+    what = f"{burst.workload.name}, {burst.system.name}, {burst.messages:,} messages in {elapsed_s:.1f} s"
+    report(f"{what}; CPU s", times)
     return times
 
 
@@ -135,7 +147,6 @@ def measure_further_messages(cases: list[Case], messages: int) -> dict[Case, Fig
 
     def measure(burst: Burst) -> None:
         times[burst] = measure_burst(burst, run_others_until)
-        report(f"{burst.workload.name}, {burst.system.name}, CPU s for {burst.messages:,} messages", times[burst])
 
     def run_others_until(end_s: float) -> None:
         while others and time.monotonic() + scale(BURST_RUN_S, messages) < end_s:
@@ -164,7 +175,7 @@ def measure_delay(workload: Workload, system: System, seconds: float) -> Figures
     sent_s: dict[int, float] = {}
     delays_s: list[float] = []
     with (
-        start_warm_run(system, workload, first_burst) as run,
+        start_run(system, workload, first_burst) as run,
         closing(Consumer({"bootstrap.servers": run.log.bootstrap_servers, "group.id": "delay"})) as consumer,
     ):
 
@@ -176,6 +187,7 @@ def measure_delay(workload: Workload, system: System, seconds: float) -> Figures
                     if row and row["id"] in sent_s:
                         delays_s.append(time.monotonic() - sent_s[row["id"]])
 
+        run.wait_for_results()
         consumer.assign([TopicPartition("out", partition, 0) for partition in range(PARTITIONS)])
         receive(time.monotonic() + SETTLE_S)
         first_results = run.compute_expected().total()

@@ -150,8 +150,8 @@ class Run:
 
 
 @contextmanager
-def start_warm_run(system: System, workload: Workload, first_burst: Sequence[Order]) -> Iterator[Run]:
-    """Start the system on a new log, and yield when it has answered a first burst."""
+def start_run(system: System, workload: Workload, first_burst: Sequence[Order]) -> Iterator[Run]:
+    """Start the system on a new log, which has a first burst for it."""
     # Adopt the processes that outlive their service, so that their CPU time can be read.
     if ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
         raise OSError(ctypes.get_errno(), "cannot adopt orphaned processes")
@@ -165,7 +165,6 @@ def start_warm_run(system: System, workload: Workload, first_burst: Sequence[Ord
 
         for service in run.services.values():
             cleanup.enter_context(service)
-        run.wait_for_results()
         yield run
 
 
