@@ -16,14 +16,9 @@ from typing import TYPE_CHECKING, Any
 from edgewater.errors import StopError
 from edgewater.protocol.names import KEY_PREFIX, device_to_key
 from edgewater_server.alarms.definition.config_types import FIELD, Receiver, fill_template, sanitize_field
-from stream_jobs.kafka.client.bulk_writes import (
-    BulkWrite,
-    Records,
-    build_producer_configs,
-    choose_partitions,
-    close_producer,
-)
+from stream_jobs.kafka.client.bulk_writes import BulkWrite, Records, build_producer_configs, close_producer
 from stream_jobs.kafka.client.kafka_python import kafka_errors
+from stream_jobs.kafka.client.partitioner import choose_partitions
 from stream_jobs.kafka.schema_registry import SchemaRegistry
 
 from .failures import TIMEOUT_S, UnconfirmedError
@@ -153,14 +148,14 @@ class _Writer:
         """
         self.producer = self.producer or connect(self._receiver, **build_producer_configs(TIMEOUT_S))
         partition_counts = _count_partitions(self.producer, topics)
-        count = next((number for number, topic in enumerate(topics) if topic not in partition_counts), len(topics))
+        missing = next((topic for topic in dict.fromkeys(topics) if topic not in partition_counts), None)
+        count = len(topics) if missing is None else topics.index(missing)
 
         # The records without a key share a partition, which keeps their order.
         hashed_keys = [KEY_PREFIX.encode() if key is None else key for key in keys[:count]]
         places = _choose_places(topics[:count], hashed_keys, partition_counts)
-        headers = [(("id", record_id.encode()),) for record_id in ids[:count]]
 
-        write = BulkWrite(self.producer, Records(places, keys[:count], payloads[:count], headers), refused_bytes)
+        write = BulkWrite(self.producer, Records(places, keys[:count], payloads[:count], ids[:count]), refused_bytes)
         write.run(TIMEOUT_S)
         self._error = write.error
         self._failed_topic = write.failed_topic
@@ -206,13 +201,14 @@ def _count_partitions(producer: Any, topics: list[str]) -> dict[str, int]:
 
 
 def _choose_places(topics: list[str], keys: list[bytes], partition_counts: dict[str, int]) -> list[tuple[str, int]]:
-    """Return the topic and partition of each record. Each key is hashed once."""
-    keys_by_topic = defaultdict[str, set[bytes]](set)
+    """Return the topic and partition of each record."""
+    keys_by_topic = defaultdict[str, list[bytes]](list)
     for topic, key in zip(topics, keys, strict=True):
-        keys_by_topic[topic].add(key)
+        keys_by_topic[topic].append(key)
 
-    places = {}
+    places: dict[str, Iterator[tuple[str, int]]] = {}
     for topic, topic_keys in keys_by_topic.items():
-        partitions = choose_partitions(list(topic_keys), partition_counts[topic])
-        places[topic] = {key: (topic, partition) for key, partition in zip(topic_keys, partitions, strict=True)}
-    return [places[topic][key] for topic, key in zip(topics, keys, strict=True)]
+        partitions = choose_partitions(topic_keys, partition_counts[topic])
+        topic_places = {partition: (topic, partition) for partition in set(partitions.values())}
+        places[topic] = iter([topic_places[partitions[key]] for key in topic_keys])
+    return [next(places[topic]) for topic in topics]

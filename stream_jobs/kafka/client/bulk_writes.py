@@ -1,7 +1,6 @@
-"""Write many records with keys and headers to any topics, and wait for the result of each.
+"""Write many records with keys and ids to any topics, and wait for the result of each.
 
-Guarantees: a key goes to the partition that Kafka's default partitioner chooses, and a partition's records are written
-in order. A record that has failed may still be in the topic.
+Guarantees: a partition's records are written in order. A record that has failed may still be in the topic.
 
 Limits: kafka-python fails all later records of an idempotent producer once the server has refused one.
 """
@@ -15,33 +14,30 @@ from typing import Any, NamedTuple
 
 from edgewater import limits
 
-from .kafka_python import kafka_errors, murmur2
-from .kafka_python_internals import Headers, extend_open_batch, force_close, set_linger
+from .kafka_python import kafka_errors
+from .kafka_python_internals import extend_open_batch, force_close, set_linger
 
 _BATCH_BYTES = 512 * limits.KIB
 _FILLING_LINGER_S = 1.0
+_ID_HEADER = "id"
 
 
 class Records(NamedTuple):
-    """Records as columns. `places` has each one's topic and partition, and a tombstone's value is None."""
+    """Records as columns. `places` has each one's topic and partition, and a tombstone's value is None.
+
+    An id becomes the header `id`.
+    """
 
     places: Sequence[tuple[str, int]]
     keys: Sequence[bytes | None]
     values: Sequence[bytes | None]
-    headers: Sequence[Headers]
+    ids: Sequence[str]
 
 
 def build_producer_configs(timeout_s: float) -> dict[str, Any]:
     """Return the options of a KafkaProducer for writes that wait for `timeout_s`."""
     # The producer's own timeout comes later. When it expires, a batch that is too large fails without being split.
     return {"batch_size": _BATCH_BYTES, "delivery_timeout_ms": round(3000 * timeout_s), "metrics_enabled": False}
-
-
-def choose_partitions(keys: Sequence[bytes], partition_count: int) -> list[int]:
-    """Return the partition of each key."""
-    if partition_count == 1:
-        return [0] * len(keys)
-    return [(murmur2(key) & 0x7FFFFFFF) % partition_count for key in keys]
 
 
 def close_producer(producer: Any) -> None:
@@ -104,8 +100,8 @@ class BulkWrite:
         return fitting
 
     def _measure(self, number: int) -> int:
-        _, keys, values, headers = self._records
-        header_bytes = sum(len(name) + len(value) for name, value in headers[number])
+        _, keys, values, ids = self._records
+        header_bytes = len(_ID_HEADER) + len(ids[number].encode())
         return len(keys[number] or b"") + len(values[number] or b"") + header_bytes
 
     def _refuse(self, number: int) -> None:
@@ -114,9 +110,10 @@ class BulkWrite:
             self._unanswered -= 1
 
     def _queue(self, place: tuple[str, int], numbers: list[int]) -> None:
-        _, keys, values, all_headers = self._records
+        _, keys, values, ids = self._records
         pairs = [(keys[number], values[number]) for number in numbers]
-        headers = [all_headers[number] for number in numbers]
+        # Headers for all partitions at once would live long enough to cause full garbage collections.
+        headers = [((_ID_HEADER, ids[number].encode()),) for number in numbers]
         report = partial(self._report, numbers)
         timestamp_ms = round(time.time() * 1000)
         topic, partition = place

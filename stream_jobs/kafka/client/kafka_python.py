@@ -29,7 +29,6 @@ from kafka.coordinator.assignors.abstract import (
 from kafka.net.compat import KafkaNetClient
 from kafka.net.manager import KafkaConnectionManager
 from kafka.net.selector import NetworkSelector
-from kafka.partitioner import murmur2
 from kafka.protocol.consumer import OffsetSpec, OffsetTimestamp
 
 from edgewater.errors import FencedError, RetryError, StopError
@@ -64,7 +63,6 @@ __all__ = [
     "TopicPartition",
     "joining_group",
     "kafka_errors",
-    "murmur2",
     "translate_error",
     "translating_errors",
 ]
