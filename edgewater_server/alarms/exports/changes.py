@@ -93,7 +93,7 @@ class ChangeScanner:
         # Rows that were read ahead are older than the snapshot, so a deletion from it could overtake its row.
         if is_continued:
             return Changes(rows, outdated, refusals, is_complete=False)
-        deletions = self.left.find(queries, key, limit)
+        deletions = self.left.find(queries, key, limit, offered=rows if queries.source.can_end else None)
         if self.left.has_more:
             self.unsent.forget_rows_ahead()
             return Changes(deletions=deletions, is_complete=False)

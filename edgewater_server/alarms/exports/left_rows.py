@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from edgewater.text.plurals import count_of
 from edgewater_server.alarms.definition.config_types import ResultExport
@@ -36,7 +37,7 @@ from .erased_keys import list_erased_devices
 from .export_source import ExportSource, convert_changes
 from .key_queries import KeyQueries, format_deletable
 from .row_keys import RowKey
-from .sent_records import HOLD_PREFIX, SENT_ROWS, Mark, SentRecords
+from .sent_records import HOLD_PREFIX, SENT_ROWS, TIME_COLUMN, Mark, SentRecords
 
 _UNCONFIRMED_MAX = 100
 """An empty table deletes this many rows without a user's confirmation."""
@@ -95,8 +96,11 @@ class LeftRows:
             return None
         return snapshot.transaction, self.are_workers_current
 
-    def find(self, queries: KeyQueries, key: RowKey, limit: int) -> list[DueDeletion]:
-        """Return the deletions of up to `limit` keys. Those of the previous call must be finished."""
+    def find(self, queries: KeyQueries, key: RowKey, limit: int, offered: pa.Table | None = None) -> list[DueDeletion]:
+        """Return the deletions of up to `limit` keys. Those of the previous call must be finished.
+
+        `offered` has the rows that were just read from the same snapshot, and that have got an offer each.
+        """
         source, state = queries.source, self.state
         snapshot = source.snapshot
         self.has_more = False
@@ -112,7 +116,9 @@ class LeftRows:
         condition = format_deletable(allowed, recomputable, list_erased_devices(snapshot))
 
         region = intersect_regions(state.unchecked, allowed)
-        if region and queries.has_keys(region) and not self._end_rows(queries, region, condition):
+        # The offered rows cannot have left, so a region with no other keys is not hashed a second time.
+        has_other_keys = bool(region) and queries.has_keys(region, more_than=_count_in_region(offered, region))
+        if has_other_keys and not self._end_rows(queries, region, condition):
             return []
         self.problem = ""
 
@@ -188,7 +194,7 @@ class LeftRows:
 
     def _find_due(self, queries: KeyQueries, key: RowKey, condition: str, limit: int) -> list[DueDeletion]:
         state = self.state
-        if not (state.due and queries.has_keys(state.due)):
+        if not (state.due and queries.has_ends(state.due)):
             state.due = ()
             return []
 
@@ -226,11 +232,21 @@ def _confirm_deletions(
     groups = queries.find_deletions(EVERYTHING if has_columns else region, keys).to_pylist()
     selected: set[str] = set()
     if groups and key.columns:
-        selected = set(key.encode(queries.read_key_columns(region if key.has_time else EVERYTHING, key.columns)))
+        rows = queries.read_key_columns(region if key.has_time else EVERYTHING, key.columns)
+        selected = set(key.encode(rows).to_pylist())
 
     deletions = [build_deletion(group) for group in groups if group["row_key"] not in selected]
     unfinished = {group["row_key"] for group in groups}
     return deletions, left.filter(pa.array([text in unfinished for text in keys]))
+
+
+def _count_in_region(rows: pa.Table | None, region: Region) -> int:
+    if rows is None or not rows.num_rows:
+        return 0
+    times_us = rows[TIME_COLUMN]
+    return sum(
+        pc.sum(pc.and_(pc.greater_equal(times_us, span.start), pc.less(times_us, span.end))).as_py() for span in region
+    )
 
 
 def _subtract(region: Region, other: Region) -> Region:

@@ -1,6 +1,6 @@
 """The key of an exported row: the written `key`, or else the query's `GROUP BY`, or else the row's id."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
@@ -34,12 +34,9 @@ class RowKey:
     columns: tuple[str, ...]
     has_time: bool
 
-    def encode(self, rows: pa.Table) -> list[str]:
+    def encode(self, rows: pa.Table) -> pa.ChunkedArray:
         """Return each row's key as a receiver gets it (see `../receivers/row_batch.py`)."""
-        if not self.columns:
-            ids: list[str] = rows[ID_COLUMN].to_pylist()
-            return ids
-        return _encode_objects(self.columns, list_json_columns(rows.select(self.columns)))
+        return _encode_objects(rows.select(self.columns)) if self.columns else rows[ID_COLUMN].cast(pa.string())
 
     def add_columns(self, rows: pa.Table, placeholders: Collection[str]) -> pa.Table:
         """Add what a deletion needs once the row is gone: its key, its device and the placeholders of its address."""
@@ -47,11 +44,11 @@ class RowKey:
         names = [name for name in rows.column_names if name in placeholders and name != "device"]
         fields = pa.nulls(count, pa.string())
         if names:
-            fields = pa.array(_encode_objects(names, [_format_column(rows, name) for name in names]), pa.string())
-        devices = _format_column(rows, "device") if "device" in rows.column_names else [None] * count
+            fields = _encode_objects(pa.table({name: _format_column(rows, name) for name in names}))
+        devices = _format_column(rows, "device") if "device" in rows.column_names else pa.nulls(count, pa.string())
 
-        rows = rows.append_column(KEY_COLUMN, pa.array(self.encode(rows), pa.string()))
-        return rows.append_column(DEVICE_COLUMN, pa.array(devices, pa.string())).append_column(FIELDS_COLUMN, fields)
+        rows = rows.append_column(KEY_COLUMN, self.encode(rows))
+        return rows.append_column(DEVICE_COLUMN, devices).append_column(FIELDS_COLUMN, fields)
 
 
 def choose_key(result: ResultExport, source: ExportSource) -> RowKey:
@@ -160,11 +157,15 @@ def _strip_names(value: Any) -> Any:
     return value
 
 
-def _format_column(rows: pa.Table, name: str) -> list[str]:
+def _format_column(rows: pa.Table, name: str) -> pa.ChunkedArray:
+    """Return the text of a column in each row. It is empty for NULL."""
+    if pa.types.is_string(rows[name].type):
+        return rows[name].fill_null("")
     (values,) = list_json_columns(rows.select([name]))
-    return ["" if value is None else str(value) for value in values]
+    return pa.chunked_array([["" if value is None else str(value) for value in values]], pa.string())
 
 
-def _encode_objects(names: Sequence[str], columns: Sequence[Sequence[Any]]) -> list[str]:
-    encode = msgspec.json.Encoder().encode
-    return [encode(dict(zip(names, values, strict=True))).decode() for values in zip(*columns, strict=True)]
+def _encode_objects(rows: pa.Table) -> pa.ChunkedArray:
+    names = rows.column_names
+    objects = (dict(zip(names, values, strict=True)) for values in zip(*list_json_columns(rows), strict=True))
+    return pa.chunked_array([list(map(msgspec.json.Encoder().encode, objects))], pa.string())

@@ -170,9 +170,15 @@ class RowQueries:
         rows = f"""SELECT *, {format_row_hash(self.source.table)} AS edgewater_hash,
                 {self.source.time_us} AS {TIME_COLUMN}, row_number() OVER () AS edgewater_position
             {self._select_rows(region, self._where)}"""
-        numbered = f"""SELECT *, coalesce(edgewater_ended, 0)
-                + row_number() OVER (PARTITION BY edgewater_hash ORDER BY edgewater_position) AS edgewater_number
-            FROM ({rows}) LEFT JOIN ({self._select_ended(records)}) USING (edgewater_hash)"""
+        # Few rows have copies, and numbering all of them would sort the region by its hashes.
+        copies = """SELECT edgewater_position,
+                row_number() OVER (PARTITION BY edgewater_hash ORDER BY edgewater_position) AS edgewater_copy
+            FROM edgewater_hashed
+            WHERE edgewater_hash IN (SELECT edgewater_hash FROM edgewater_hashed GROUP BY ALL HAVING count(*) > 1)"""
+        numbered = f"""WITH edgewater_hashed AS MATERIALIZED ({rows})
+            SELECT *, coalesce(edgewater_ended, 0) + coalesce(edgewater_copy, 1) AS edgewater_number
+            FROM edgewater_hashed LEFT JOIN ({copies}) USING (edgewater_position)
+            LEFT JOIN ({self._select_ended(records)}) USING (edgewater_hash)"""
 
         return (
             f"""FROM (SELECT *, {_format_id("edgewater_hash", "edgewater_number")} AS {ID_COLUMN} FROM ({numbered}))"""

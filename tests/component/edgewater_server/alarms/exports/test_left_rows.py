@@ -12,7 +12,9 @@ from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.clock import SystemClock
 from edgewater_server.alarms.exports import left_rows, result_export
 from edgewater_server.alarms.exports.erased_keys import list_receivers, purge_erased_keys
+from edgewater_server.alarms.exports.key_queries import KeyQueries
 from edgewater_server.alarms.exports.refusals import answer_holds, clear_refusals
+from edgewater_server.alarms.exports.row_queries import RowQueries
 from lake.devices.erasure import erase_device
 from lake.maintenance.scheduler import Maintenance
 from lake.repair.losses import LOSSES, Loss, build_loss_rows
@@ -65,6 +67,18 @@ def read_copy(stack, column):
 
 def list_warnings(stack):
     return "\n".join(notice["text"] for notice in stack.process.get_status_fields()["notices"])
+
+
+def test_appended_rows_are_not_searched_for_deletions_but_the_row_that_they_replace_is(tmp_path, monkeypatch):
+    stack = AlarmSetup(tmp_path, EXPORT)
+    with monkeypatch.context() as patch:
+        patch.delattr(RowQueries, "find_ends")
+        patch.delattr(KeyQueries, "find_left_keys")
+        export(stack, ("a", 1, 3))
+    assert read_copy(stack, "stock") == [1]
+
+    export(stack, ("a", 2, 4), ("a", 3, 2))
+    assert read_copy(stack, "stock") == [2, 3]
 
 
 def test_key_is_deleted_once_and_only_when_no_row_has_it(tmp_path):
