@@ -3,7 +3,7 @@
 A receiver may have a row whose outcome a kill has lost. If the row then leaves the table, only its recorded key can
 delete it. A commit before each batch would take twenty flushes, and this file takes one.
 
-Format: each line is a JSON object with a list for each column of `edgewater_sent`.
+Format: each line is a JSON object with a list for each column of `edgewater_sent`. A missing column is null.
 """
 
 import os
@@ -21,9 +21,10 @@ OFFERS_FILE = "offered-rows.jsonl"
 
 def append_offers(path: Path, records: pa.Table) -> None:
     """Add `records` durably. Raise OSError if that fails."""
+    columns = {name: records[name].to_pylist() for name in records.column_names if _has_values(records[name])}
     with open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
         is_new = not file.tell()
-        file.write(b"\n" + msgspec.json.encode(records.to_pydict()))  # The last line may have been cut short.
+        file.write(b"\n" + msgspec.json.encode(columns))  # The last line may have been cut short.
         file.flush()
         os.fsync(file.fileno())
     if is_new:
@@ -37,3 +38,7 @@ def read_offers(path: Path) -> list[pa.Table]:
         with suppress(*DECODE_ERRORS):
             parts.append(pa.table(msgspec.json.decode(line, type=dict[str, list[str | int | None]])))
     return parts
+
+
+def _has_values(column: pa.ChunkedArray) -> bool:
+    return bool(column.null_count < len(column))

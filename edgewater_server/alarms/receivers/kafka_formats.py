@@ -55,7 +55,9 @@ class RowEncoder:
 
         parsed = fastavro.parse_schema(schema)
         values = []
-        for topic, row in zip(topics, rows.to_pylist(maps_as_pydicts="strict"), strict=True):
+        # Asking for maps as dicts triples the time of the conversion.
+        is_nested = any(pa.types.is_nested(field.type) for field in rows.schema)
+        for topic, row in zip(topics, rows.to_pylist(maps_as_pydicts="strict" if is_nested else None), strict=True):
             output = io.BytesIO()
             fastavro.schemaless_writer(output, parsed, row)
             values.append(self._headers[topic, text] + output.getvalue())

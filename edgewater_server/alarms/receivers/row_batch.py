@@ -20,9 +20,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from edgewater_server.alarms.definition.config_types import FIELD, Receiver
 from edgewater_server.alarms.definition.message_fields import fill_json_template
+from lake.output.arrow_values import make_integers
 from lake.output.output_formats import list_json_columns
 
 from .kept_connection import KeptConnection
@@ -50,6 +52,15 @@ class Deletion(NamedTuple):
 def build_message(message_id: str, table: str, key: str, row: dict[str, Any] | None) -> dict[str, Any]:
     """Return the standard message for a row, or for a deletion if `row` is None."""
     return {"id": message_id, "table": table, "key": json.loads(key) if key.startswith("{") else key, "row": row}
+
+
+class _Message(msgspec.Struct, gc=False):
+    """Encodes like the result of `build_message()`."""
+
+    id: str
+    table: str
+    key: str | msgspec.Raw
+    row: dict[str, Any] | None
 
 
 class RowBatch:
@@ -120,7 +131,7 @@ class RowBatch:
     def _take_rows(self, made_at: datetime) -> Chunk:
         row_bytes = self._rows.nbytes // self._rows.num_rows + 1
         count = max(1, min(_CHUNK_ROWS_MAX, _CHUNK_BYTES_MAX // row_bytes))
-        numbers = pa.array([position - len(self._deletions) for position in self.pending[:count]], pa.int64())
+        numbers = pc.subtract(make_integers(self.pending[:count]), make_integers([len(self._deletions)])[0])
         ids, keys = self._ids.take(numbers).to_pylist(), self._keys.take(numbers).to_pylist()
         return Chunk(self.table, ids, keys, self._rows.take(numbers), made_at, is_deletion=False)
 
@@ -185,12 +196,8 @@ class Chunk:
         """Return each row as JSON, in the receiver's own form if it has one. A deletion has only the standard form."""
         encode = msgspec.json.Encoder().encode
         if receiver.json is None or self.is_deletion:
-            table = self._table
             keys = [msgspec.Raw(key) if key.startswith("{") else key for key in self.keys]
-            return [
-                encode({"id": row_id, "table": table, "key": key, "row": row})
-                for row_id, key, row in zip(self.ids, keys, self.iter_json_rows(), strict=True)
-            ]
+            return list(map(encode, map(_Message, self.ids, repeat(self._table), keys, self.iter_json_rows())))
 
         # A TOML date in the template becomes text, as it does in a single message.
         text = json.dumps(fill_json_template(receiver.json, {}), default=str, ensure_ascii=False)
