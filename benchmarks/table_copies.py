@@ -31,7 +31,7 @@ from benchmarks.exported_rows import check_orders, create_order
 from benchmarks.support.measure import print_table
 from benchmarks.support.topics import count_output, read_topic, start_log
 from edgewater_server.alarms.definition.config_types import Receiver
-from edgewater_server.alarms.exports.result_export import ROWS_MAX
+from edgewater_server.alarms.exports.destination_export import ROWS_MAX
 from edgewater_server.alarms.receivers import check_connection
 from edgewater_server.alarms.receivers.kept_connection import KeptConnection
 from tests.support.services.postgres import Postgres, missing_postgres

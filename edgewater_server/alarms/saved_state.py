@@ -12,7 +12,7 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.system.clock import Clock
-from edgewater_server.alarms.exports.result_export import ROWS_MAX
+from edgewater_server.alarms.exports.destination_export import ROWS_MAX
 from edgewater_server.alarms.thresholds.position_removal import plan_position_removal
 from lake.commits import Commits
 from lake.snapshots.progress import ProgressStore

@@ -1,6 +1,6 @@
 """A receiver gets no row again whose record an earlier release has written, and it gets all later rows."""
 
-from edgewater_server.alarms.exports import result_export, unsent_rows
+from edgewater_server.alarms.exports import destination_export, unsent_rows
 from tests.compatibility.releases.behaviour_probes import Version
 from tests.component.edgewater_server.alarms.exports.test_row_queries import list_numbers, set_stock
 from tests.component.edgewater_server.alarms.exports.test_unsent_rows import (
@@ -42,7 +42,7 @@ def test_upgrade_sends_nothing_old_and_then_every_copy_and_returning_row(tmp_pat
     assert done.returncode == 0, done.stderr
 
     # Each scan adopts only one row.
-    monkeypatch.setattr(result_export, "ROWS_MAX", 1)
+    monkeypatch.setattr(destination_export, "ROWS_MAX", 1)
     monkeypatch.setattr(unsent_rows, "_SCANS_AHEAD", 1)
     stack = AlarmSetup(tmp_path, EXPORT)
     assert sorted(list_sent(stack, "stock")) == [2, 5, 8]

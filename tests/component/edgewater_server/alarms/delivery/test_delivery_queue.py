@@ -16,7 +16,7 @@ from edgewater import Job
 from edgewater.cli.main import main
 from edgewater.system.clock import SystemClock
 from edgewater_server.alarms.delivery import delivery_queue, retries
-from edgewater_server.alarms.exports import result_export
+from edgewater_server.alarms.exports import destination_export
 from edgewater_server.alarms.self_monitoring import built_in_rules
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.tracking.table import mute_alarm
@@ -174,7 +174,7 @@ def test_refused_alarm_is_a_problem_and_the_receivers_of_other_rules_are_told(tm
 
 
 def test_export_gives_up_a_refused_row_and_each_address_makes_its_own_progress(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(result_export, "ROWS_MAX", 2)
+    monkeypatch.setattr(destination_export, "ROWS_MAX", 2)
     with web_server() as good, web_server() as down:
         to = f'[to.erp]\nhttp = ["http://{good.address}/", "http://{down.address}/"]\n'
         stack = AlarmSetup(tmp_path, f'[[results]]\ntable = "made"\nto = "erp"\n{to}')
@@ -204,7 +204,7 @@ def test_hanging_server_does_not_delay_other_receivers(tmp_path) -> None:
 
 
 def test_export_sends_rows_once_in_order_despite_compaction_new_column_and_restart(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(result_export, "ROWS_MAX", 3)
+    monkeypatch.setattr(destination_export, "ROWS_MAX", 3)
     stack = AlarmSetup(tmp_path, '[[results]]\ntable = "made"\nwhere = "n != 4"\nto = "me"\n')
     for number in range(10):
         stack.lake.write({"made": pa.table({"n": [number], **({"more": [float("nan")]} if number == 9 else {})})})
@@ -223,7 +223,7 @@ def test_export_sends_rows_once_in_order_despite_compaction_new_column_and_resta
 
 
 def test_export_of_pictures_and_arrays_queues_only_as_many_as_fit_its_bytes(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(result_export, "BYTES_MAX", 50_000)
+    monkeypatch.setattr(destination_export, "BYTES_MAX", 50_000)
     stack = AlarmSetup(tmp_path, '[[results]]\ntable = "events"\nto = "me"\n')
     events = build_events("a", range(5), photo_bytes=20_000)
     stack.lake.write({"events": events})

@@ -8,7 +8,7 @@ import pytest
 from edgewater import Job
 from edgewater.system.clock import ManualClock
 from edgewater_server.alarms.delivery import delivery_queue, retries
-from edgewater_server.alarms.exports import result_export
+from edgewater_server.alarms.exports import destination_export
 from lake.maintenance.scheduler import Maintenance
 from stream_jobs.engine.registration import register_job
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup, SynchronousAlarmService
@@ -80,7 +80,7 @@ def test_expiry_of_rows_that_were_sent_is_not_reported(tmp_path):
 def test_rows_that_expire_while_the_receiver_is_down_are_reported_unless_they_are_queued(
     tmp_path, monkeypatch, queued, is_restarted, is_lost
 ):
-    monkeypatch.setattr(result_export, "ROWS_MAX", queued)
+    monkeypatch.setattr(destination_export, "ROWS_MAX", queued)
     with web_server() as down:
         down.responses = [(503, {})] * 20
         stack = AlarmSetup(

@@ -10,7 +10,7 @@ from edgewater import Job
 from edgewater.errors import SettingsError
 from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.clock import SystemClock
-from edgewater_server.alarms.exports import left_rows, result_export
+from edgewater_server.alarms.exports import destination_export, left_rows
 from edgewater_server.alarms.exports.erased_keys import list_receivers, purge_erased_keys
 from edgewater_server.alarms.exports.key_queries import KeyQueries
 from edgewater_server.alarms.exports.refusals import answer_holds, clear_refusals
@@ -182,7 +182,7 @@ def test_receiver_that_only_appends_gets_no_deletion(tmp_path):
 
 @pytest.mark.extended
 def test_deletions_beyond_one_scan_all_go_before_the_rows(tmp_path, monkeypatch):
-    monkeypatch.setattr(result_export, "ROWS_MAX", 2)
+    monkeypatch.setattr(destination_export, "ROWS_MAX", 2)
     stack = AlarmSetup(tmp_path, KEYED)
     export(stack, *((device, 1, 1) for device in "abc"))
     stack.process.run_once()

@@ -16,7 +16,7 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 
 from edgewater.errors import StopError
 from edgewater_server.alarms.delivery import batches, retries
-from edgewater_server.alarms.exports import result_export
+from edgewater_server.alarms.exports import destination_export
 from edgewater_server.alarms.receivers import kafka_rows, mqtt_rows, row_batch
 from edgewater_server.alarms.receivers.kept_connection import KeptConnection
 from edgewater_server.alarms.service import AlarmService
@@ -109,7 +109,7 @@ def test_json_columns_have_the_values_of_the_json_output():
 
 
 def test_kafka_gets_each_row_once_with_its_key_and_id_through_one_producer(servers, start, monkeypatch):
-    monkeypatch.setattr(result_export, "ROWS_MAX", 40)
+    monkeypatch.setattr(destination_export, "ROWS_MAX", 40)
     monkeypatch.setattr(row_batch, "_CHUNK_ROWS_MAX", 15)
     monkeypatch.setattr(kafka_rows, "connect", mock.Mock(wraps=kafka_rows.connect))
     create_topic(servers, "rows", partitions=3)

@@ -6,7 +6,7 @@ import pyarrow as pa
 import pytest
 
 from edgewater import Job
-from edgewater_server.alarms.exports import result_export, unsent_rows
+from edgewater_server.alarms.exports import destination_export, unsent_rows
 from edgewater_server.alarms.exports.export_source import open_source
 from edgewater_server.alarms.exports.row_queries import format_row_hash
 from lake.user_transactions.transaction import transact
@@ -43,7 +43,7 @@ def set_stock(stack, *values, table="made"):
 
 
 def test_equal_rows_are_numbered_across_files_queries_and_restarts(tmp_path, monkeypatch):
-    monkeypatch.setattr(result_export, "ROWS_MAX", 2)
+    monkeypatch.setattr(destination_export, "ROWS_MAX", 2)
     monkeypatch.setattr(unsent_rows, "_SCANS_AHEAD", 2)
     stack = AlarmSetup(tmp_path, EXPORT)
     write(stack, -1, -1, -1)
@@ -133,7 +133,7 @@ def test_rows_of_an_earlier_release_are_not_repeated_when_their_table_comes_to_r
 
 
 def test_long_backlog_is_sent_whole_although_rows_arrive_before_and_within_it(tmp_path, monkeypatch):
-    monkeypatch.setattr(result_export, "ROWS_MAX", 4)
+    monkeypatch.setattr(destination_export, "ROWS_MAX", 4)
     monkeypatch.setattr(unsent_rows, "_SCANS_AHEAD", 1)
     stack = AlarmSetup(tmp_path, EXPORT)
     days = [*range(-12, 0), *[-7] * 5, None, 3]

@@ -10,7 +10,7 @@ import pytest
 
 import edgewater
 from edgewater_server.alarms.delivery import retries
-from edgewater_server.alarms.exports import result_export
+from edgewater_server.alarms.exports import destination_export
 from edgewater_server.alarms.exports.row_queries import RowQueries
 from lake.maintenance.scheduler import Maintenance
 from lake.project_zone import record_timezone
@@ -103,7 +103,7 @@ def test_start_after_compaction_reads_only_the_times_of_new_rows_in_both_tables(
 @pytest.mark.parametrize("time_type", [TIME, pa.int64(), *as_extended(pa.date32())], ids=str)
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in (1, 2, 3))])
 def test_late_equal_and_untimed_rows_are_sent_once_across_restarts(tmp_path, monkeypatch, seed, time_type):
-    monkeypatch.setattr(result_export, "ROWS_MAX", 3)
+    monkeypatch.setattr(destination_export, "ROWS_MAX", 3)
     generator = random.Random(seed)
     stack = AlarmSetup(tmp_path, EXPORT)
     written = []
