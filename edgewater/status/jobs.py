@@ -74,11 +74,15 @@ class ProjectDifference(TypedDict):
 
 
 class CatalogJobs(TypedDict):
-    """The ids of the jobs that the lake has as of a transaction, and their shortest `final=` if any has one."""
+    """The ids of the jobs that the lake has as of a transaction, and their shortest `final=` if any has one.
+
+    Once a Kafka mapping has run, `awaited_streams` has the streams for whose marks a job may wait.
+    """
 
     transaction: Count
     jobs: list[str]
     shortest_final_s: NotRequired[float]
+    awaited_streams: NotRequired[list[str]]
 
 
 class PartitionEntry(TypedDict):

@@ -8,7 +8,6 @@ from edgewater.protocol.streams import MARKS
 from edgewater.protocol.time_units import datetime_to_us
 from edgewater.status.periodic import PeriodicCheck
 from lake.commits import Commits
-from stream_jobs.awaited_streams import write_awaited_streams
 from stream_jobs.engine.watermark import WatermarkTracker
 
 if TYPE_CHECKING:
@@ -22,13 +21,12 @@ _STORE_INTERVAL_US = 3600 * 1_000_000
 
 
 class GapWatch(PeriodicCheck):
-    """A thread of the default worker. It also tells the mappings in `run_dir` for which streams jobs may wait."""
+    """A thread of the default worker."""
 
-    def __init__(self, lake: Commits, tracker: WatermarkTracker, run_dir: str) -> None:
+    def __init__(self, lake: Commits, tracker: WatermarkTracker) -> None:
         super().__init__("store the gaps of the Kafka sources", _INTERVAL_S, _log)
         self._lake = lake
         self._tracker = tracker
-        self._run_dir = run_dir
         self._feed: MarkFeed | None = None
 
     def close(self) -> None:
@@ -42,11 +40,8 @@ class GapWatch(PeriodicCheck):
         # Other sites need not load the planner.
         from stream_jobs.engine.sources.changes import store_marks
         from stream_jobs.engine.sources.reader import MarkFeed, read_stored_sources
-        from stream_jobs.jobs.source_gaps import list_input_streams
 
         snapshot = self._lake.snapshot(merged=False)
-        waiting = [entry.name for entry in snapshot.catalog if entry.kind in ("final", "keyed")]
-        write_awaited_streams(self._run_dir, list_input_streams(snapshot.catalog, waiting))
         if (watermark := self._tracker.get_watermark(snapshot)) is None:
             return
 

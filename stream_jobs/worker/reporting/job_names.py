@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from edgewater.protocol.streams import MARKS
 from edgewater.settings.unmatched_names import RETENTION_SETTING, find_nearest
 from edgewater.status.jobs import CatalogJobs
 from lake.commits import Commits
@@ -43,6 +44,13 @@ def _refer_from_step(job: Job, step: str, kind: Kind, stream: str) -> Reference:
     return Reference(f"step {step} of job {job.name}", kind, stream, job.name)
 
 
+def _list_awaited_streams(snapshot: InternalSnapshot) -> list[str]:
+    from stream_jobs.jobs.source_gaps import list_input_streams  # Sites without Kafka need not load the planner.
+
+    waiting = [entry.name for entry in snapshot.catalog if entry.kind in ("final", "keyed")]
+    return sorted(list_input_streams(snapshot.catalog, waiting))
+
+
 class JobNameWatch(NameWatch):
     """Checks the tables in `retention`, and the steps and queries of `job`.
 
@@ -68,6 +76,7 @@ class JobNameWatch(NameWatch):
         """Add the tables that the job writes: other settings may name them before they have rows.
 
         `catalog` has the ids of the lake's jobs, from which a process without the lake learns that its job is deleted.
+        It also tells the mappings what those jobs need from them.
         """
         return {**super().fields(), "declared_tables": self._tables, "catalog": self._catalog}
 
@@ -76,6 +85,8 @@ class JobNameWatch(NameWatch):
         catalog: CatalogJobs = {"transaction": snapshot.transaction, "jobs": jobs}
         if finals_s := [get_final_s(entry) for entry in snapshot.catalog if entry.kind == "final"]:
             catalog["shortest_final_s"] = min(finals_s)
+        if self._job.is_default and MARKS in snapshot.tables:
+            catalog["awaited_streams"] = _list_awaited_streams(snapshot)
         self._catalog = catalog
         if not self._job.is_default:
             return self._fixed + self._list_step_references(snapshot)

@@ -17,10 +17,10 @@ from edgewater.protocol import wire
 from edgewater.protocol.columns import build_column
 from edgewater.protocol.streams import MARKS
 from edgewater.system.clock import Clock
-from stream_jobs.awaited_streams import is_awaited
 from stream_jobs.ingest.mappings.definition.rules import Mapping
 from stream_jobs.source_marks import MARK_COLUMNS, Mark, name_mark_producer
 
+from .job_needs import is_awaited
 from .mapped_batch import MappedBatch
 
 _log = logging.getLogger(__name__)

@@ -18,14 +18,13 @@ from pathlib import Path
 
 from edgewater.limits import KIB
 from edgewater.protocol.sibling_columns import OddCell
-from edgewater.status.decoding import load_status
-from edgewater.status.jobs import WorkerStatus
 from edgewater.system.clock import Clock
 from stream_jobs.ingest.mappings.decoding.decoded_items import DecodedItem, UniformItems
 from stream_jobs.ingest.mappings.definition.rules import Mapping
 from stream_jobs.ingest.mappings.settings import MappingSettings
 from stream_jobs.threshold_watch import ThresholdWatch, name_column
 
+from .job_needs import read_catalog
 from .mapped_batch import MESSAGE_BYTES
 
 BEAT_S = 2.0
@@ -68,9 +67,8 @@ class QuietRhythm:
     def _read_catalog_if_due(self) -> None:
         if self.is_enabled and (now_s := self._clock.monotonic_s()) >= self._catalog_due_s:
             self._catalog_due_s = now_s + _CATALOG_INTERVAL_S
-            worker = load_status(self._run_dir, "worker", WorkerStatus)
-            if worker is not None and worker.catalog:  # A restarting worker does not know the jobs yet.
-                self._has_short_final = worker.catalog.get("shortest_final_s", math.inf) < _FINAL_S_MIN
+            if catalog := read_catalog(self._run_dir):
+                self._has_short_final = catalog.get("shortest_final_s", math.inf) < _FINAL_S_MIN
 
     # Messages
 

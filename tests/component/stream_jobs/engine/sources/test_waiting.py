@@ -12,7 +12,6 @@ from edgewater.protocol.streams import MARKS
 from edgewater.protocol.time_units import us_to_datetime
 from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
-from stream_jobs.awaited_streams import is_awaited
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sources.changes import DeclaredSource, register_sources, store_marks
 from stream_jobs.engine.sources.reader import SourceReader, read_stored_sources
@@ -22,10 +21,12 @@ from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.step_engine import StepEngine
 from stream_jobs.hosting.gap_watch import GapWatch
 from stream_jobs.jobs.declared_streams import build_stream_schema
+from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.replayed_rows import date_replayed_rows
 from stream_jobs.jobs.source_gaps import Gap
 from stream_jobs.source_marks import MARK_COLUMNS, Mark, are_marks
+from stream_jobs.worker.reporting.job_names import JobNameWatch
 from tests.support.data.registered_jobs import query
 
 START_US = 1_800_000_000_000_000
@@ -268,14 +269,19 @@ def test_replayed_row_of_a_written_window_is_late(running):
     assert running.count() == (1, 1)
 
 
-def test_watch_commits_only_for_a_new_gap_and_names_the_awaited_streams(running, tmp_path):
+def test_default_worker_reports_the_awaited_streams(running):
+    watch = JobNameWatch(running.lake, default_job, ())
+    watch.check()
+    assert {"orders", "readings"}.intersection(watch.fields()["catalog"]["awaited_streams"]) == {"orders"}
+
+
+def test_watch_commits_only_for_a_new_gap(running):
     tracker = Mock(get_watermark=lambda _: us_to_datetime(to_us(60)))
-    watch = GapWatch(running.lake, tracker, str(tmp_path))
+    watch = GapWatch(running.lake, tracker)
     running.mark(23, 24)
     before = running.lake.snapshot().transaction
     watch.check()
     assert running.lake.snapshot().transaction == before
-    assert [is_awaited(str(tmp_path), stream) for stream in ("orders", "readings")] == [True, False]
 
     running.add_row(25, 51)
     running.mark(50, 52)

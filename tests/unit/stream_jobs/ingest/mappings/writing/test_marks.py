@@ -7,8 +7,9 @@ import pytest
 from edgewater.errors import RetryError
 from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_column_values
+from edgewater.status.jobs import WorkerStatus
+from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import ManualClock
-from stream_jobs.awaited_streams import write_awaited_streams
 from stream_jobs.ingest.mappings.definition.rules import Mapping
 from stream_jobs.ingest.mappings.writing.marks import MarkWriter
 from stream_jobs.source_marks import Mark
@@ -103,10 +104,14 @@ def test_idle_topic_gets_two_marks_a_minute_and_a_recent_one_before_its_next_row
 
 
 def test_idle_topic_gets_no_marks_until_a_job_waits_for_its_stream(tmp_path):
+    def report(*streams):
+        catalog = {"transaction": 1, "jobs": [], "awaited_streams": [*streams]}
+        StatusFile(tmp_path, "worker").write(WorkerStatus(state="running", catalog=catalog))
+
     topic = Topic(str(tmp_path))
-    write_awaited_streams(str(tmp_path), [])
+    report()
     topic.run(600)
-    write_awaited_streams(str(tmp_path), ["counts", "orders"])
+    report("counts", "orders")
     topic.run(1)
     assert topic.list_times_s() == [0, 600]
 
