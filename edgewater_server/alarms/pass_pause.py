@@ -2,6 +2,7 @@
 
 Guarantees: the pause ends after INTERVAL_S at the latest, for all that no write announces: deadlines, retries, saved
 settings, the stack's status and lost wake-ups. It lasts at least POLL_S, so that a burst of writes takes few passes.
+The rows of hurried exports are sent during the pause, and do not end it.
 """
 
 import threading
@@ -28,9 +29,9 @@ class PassPause:
         checked_s = time.monotonic()
         due_s = checked_s + INTERVAL_S
         self._waiter.watch(service.list_input_tables())
-        must_poll = not self._is_woken or service.has_attempts()  # The end of an attempt wakes nobody.
 
         while not self._stopping.is_set():
+            must_poll = not self._is_woken or service.has_attempts()  # The end of an attempt wakes nobody.
             if not must_poll and not self._waiter.wait(due_s - time.monotonic()):
                 return
             if self._stopping.wait(min(checked_s + POLL_S, due_s) - time.monotonic()):
@@ -39,3 +40,4 @@ class PassPause:
             checked_s = time.monotonic()
             if checked_s >= due_s or service.has_work():
                 return
+            service.send_hurried_rows()

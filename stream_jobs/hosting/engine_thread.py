@@ -13,7 +13,6 @@ from typing import Protocol
 
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.system.backoff import Backoff
-from edgewater.system.pacing import compute_period_s
 from lake.stores.wake_ups import Waiter, WakeUpListener
 
 _log = logging.getLogger("edgewater.worker")
@@ -31,7 +30,8 @@ class _Engine(Protocol):
 class EngineThread[E: _Engine]:
     """Runs the engine that `create` returns on the slots that `get_slots` returns, and passes it to `finish` at last.
 
-    With `wake_ups`, a change of a table that `list_inputs` returns ends the engine's pause.
+    With `wake_ups`, a change of a table that `list_inputs` returns ends the engine's pause, but not before the
+    monotonic time that `find_rest_end` returns for the start of the last step.
 
     Attributes:
         engine: The current engine, or None until it has been created.
@@ -46,6 +46,7 @@ class EngineThread[E: _Engine]:
         finish: Callable[[E], None],
         wake_ups: WakeUpListener | None = None,
         list_inputs: Callable[[E], Collection[str]] = lambda _: (),
+        find_rest_end: Callable[[E, float], float] = lambda _, started_s: started_s,
     ) -> None:
         self.engine: E | None = None
         self.waiting_for = ""
@@ -53,6 +54,7 @@ class EngineThread[E: _Engine]:
         self._get_slots = get_slots
         self._finish = finish
         self._list_inputs = list_inputs
+        self._find_rest_end = find_rest_end
         self._waiter = Waiter()
         if wake_ups is not None:
             wake_ups.add(self._waiter)
@@ -106,8 +108,8 @@ class EngineThread[E: _Engine]:
         return has_more
 
     def _wait_for_input(self, started_s: float) -> None:
-        """Rest in proportion to the last step even after a wake-up, so that frequent writes are taken together."""
-        rested_s = started_s + compute_period_s(time.monotonic() - started_s, INTERVAL_S)
+        assert self.engine is not None, "it has just taken a step"
+        rested_s = self._find_rest_end(self.engine, started_s)
         if not self._stopping.is_set() and self._waiter.wait(INTERVAL_S):
             self._stopping.wait(rested_s - time.monotonic())
 

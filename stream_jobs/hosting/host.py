@@ -9,6 +9,7 @@ from typing import Any
 
 from edgewater.status.jobs import StepsEntry
 from edgewater.system.clock import SystemClock
+from edgewater.system.pacing import compute_period_s
 from lake.commits import Commits
 from lake.query.engine import QueryLimits
 from lake.stores.wake_ups import WakeUpListener
@@ -26,7 +27,8 @@ from stream_jobs.lake_probe import LakeProbe
 from stream_jobs.worker.consuming.log_connection import connect_to_log
 from stream_jobs.worker.settings import WorkerSettings
 
-from .engine_thread import EngineThread
+from .engine_thread import INTERVAL_S, EngineThread
+from .hurrying import Hurrying
 from .job_retention import read_job_retention
 from .status_files import STOP_TIMEOUT_S, list_table_failures, merge_fields, read_engine_statuses
 from .step_group import StepGroup
@@ -97,6 +99,7 @@ def start_steps(
     """Start running the steps of `runner` on the slots that `group` assigns."""
     tracker = _track_watermark(lake, settings)
     retention_s = read_job_retention(settings)
+    hurrying = Hurrying(settings)
 
     def create() -> StepEngine:
         return StepEngine(
@@ -114,8 +117,22 @@ def start_steps(
         engine.close()
         tracker.close()
 
+    def find_rest_end(engine: StepEngine, started_s: float) -> float:
+        is_hurried = hurrying.includes_any(table for step in runner.describe().steps for table in step.tables)
+        return compute_rest_end_s(started_s, time.monotonic(), engine.committed_s, is_hurried=is_hurried)
+
     name = f"job {runner.describe().name}"
-    return EngineThread(name, create, group.get_slots, finish, wake_ups, StepEngine.list_input_tables)
+    return EngineThread(name, create, group.get_slots, finish, wake_ups, StepEngine.list_input_tables, find_rest_end)
+
+
+def compute_rest_end_s(started_s: float, ended_s: float, committed_s: float, *, is_hurried: bool) -> float:
+    """Return the time before which no wake-up starts the next pass of a job's steps.
+
+    They rest in proportion to their last pass, so that frequent writes are taken together. The mapping's flush does
+    that for hurried steps. All rest after a commit, or late rows would cause a transaction for each wake-up.
+    """
+    rested_s = ended_s if is_hurried else started_s + compute_period_s(ended_s - started_s, INTERVAL_S)
+    return max(rested_s, committed_s + INTERVAL_S)
 
 
 def get_step_fields(steps: EngineThread[StepEngine]) -> StepsEntry:

@@ -46,6 +46,8 @@ class RecordIntake:
             if verdict is taken:
                 if not arrived.is_set():
                     self._schedule.on_first_record()
+                if self._schedule.hurried_mappings:
+                    self._schedule.on_record(record.value)
                 if record.held_s:
                     self._schedule.on_held_record(record.held_s)
                 if buffer.pending_bytes >= self._transaction_bytes_max:

@@ -93,7 +93,8 @@ class ChangeScanner:
         # Rows that were read ahead are older than the snapshot, so a deletion from it could overtake its row.
         if is_continued:
             return Changes(rows, outdated, refusals, is_complete=False)
-        deletions = self.left.find(queries, key, limit, offered=rows if queries.source.can_end else None)
+        offered = rows if queries.source.can_end else None
+        deletions = self.left.find(queries, key, limit, offered, has_only_grown=self.unsent.has_only_grown)
         if self.left.has_more:
             self.unsent.forget_rows_ahead()
             return Changes(deletions=deletions, is_complete=False)

@@ -1,7 +1,8 @@
 """Scan the table of an export for one destination, queue its rows and deletions, and record the answers.
 
 Limits: ROWS_MAX rows are queued for each address, or about BYTES_MAX of a table with arrays or bytes. After a scan that
-has found all new rows, it pauses nine times as long, but at most a minute.
+has found all new rows, it pauses nine times as long, but at most a minute. A scan of appended rows costs only as much
+as those rows, so it neither waits for a pause nor causes one.
 """
 
 import logging
@@ -114,6 +115,11 @@ class DestinationExport:
     def unsent_from_s(self) -> float:
         return self._queued_from_s if self.waiting_rows else self.unread_from_s
 
+    @property
+    def is_sending(self) -> bool:
+        """Whether the next scan waits for the answers to the last one."""
+        return bool(self.waiting_rows) or self._batch is not None
+
     def enqueue_rows(self, snapshot: InternalSnapshot, messages: NotificationOutbox, now: datetime) -> None:
         if self._batch is not None and self._batch.id not in messages.waiting[self._destination]:
             messages.add(self._batch)  # The last attempt has made way for alarms.
@@ -126,10 +132,10 @@ class DestinationExport:
         state = self.scanner.get_version(snapshot)
         if state == self._scanned_version and not self.problem:
             self.unread_from_s = now.timestamp()
-        if self.waiting_rows or self._batch is not None:
+        if self.is_sending:
             self._recount(snapshot, state)
             return
-        if started_s < self._due_s or state == self._scanned_version:
+        if state == self._scanned_version or self._is_paused(snapshot):
             self._leave_line()
             return
         if not self._turns.ask(table, self._destination, self):
@@ -151,11 +157,18 @@ class DestinationExport:
         if not self.problem:
             self._advance_times(changes.rows, is_complete, now.timestamp())
         self._scanned_version = self.scanner.get_version(snapshot) if is_complete else None
-        if is_complete:
+        if is_complete and (self.problem or not self.unsent.is_appended):
             self._due_s = started_s + compute_period_s(self._clock.monotonic_s() - started_s)
         self._queue(changes, messages, now)
         if not self.waiting_rows:
             self._leave_line()
+
+    def has_unscanned_changes(self, snapshot: InternalSnapshot) -> bool:
+        """Return True if there may be new rows, and no pause holds back their scan."""
+        return self.scanner.get_version(snapshot) != self._scanned_version and not self._is_paused(snapshot)
+
+    def _is_paused(self, snapshot: InternalSnapshot) -> bool:
+        return self._clock.monotonic_s() < self._due_s and not self.unsent.has_only_appends(snapshot)
 
     def find_waiting_deletion(self) -> str:
         """Return the key of the first deletion without an outcome, or ""."""

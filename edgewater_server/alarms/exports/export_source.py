@@ -1,7 +1,7 @@
 """How an export reads its table or view in one snapshot.
 
 A stored query is read as it is stored, so that an open hour's total is sent about once a minute, and not with every
-reading. One without aggregates is *hurried*: it is read like users' queries read it, with the rows that wait for the
+reading. One without aggregates is *merged*: it is read like users' queries read it, with the rows that wait for the
 next refresh. They have the same ids once they are stored.
 """
 
@@ -11,8 +11,10 @@ from functools import lru_cache
 import pyarrow as pa
 
 from edgewater.protocol.streams import MINUTES
+from lake.derived.catalog_listing import list_entries
 from lake.derived.merging import Merger
 from lake.derived.slicing import find_uncommitted_region
+from lake.query.syntax.determinism import is_deterministic
 from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 from lake.snapshots.catalog import find_owners, list_upstream_names
 from lake.snapshots.internal_snapshot import InternalSnapshot
@@ -26,6 +28,7 @@ from lake.transaction_log.invalidations import find_time_axis
 from lake.transaction_log.records import Column
 from lake.transaction_log.regions import AFTER_ALL, Region, Span, merge_spans
 from stream_jobs.jobs.final_plans import list_aggregates
+from stream_jobs.jobs.source_gaps import list_input_streams
 
 NO_TIME_US = AFTER_ALL - 1
 """In a region, a row without a time comes last."""
@@ -41,6 +44,7 @@ class ExportSource:
         columns: Of a view's columns, only the names and the types of times are known.
         can_end: Whether the rows are replaced by others. Streams and plain steps only add rows.
         provisional: The rows that can change without a commit to the table.
+        is_merged: Whether it is a stored query that is read with the rows that wait for its next refresh.
     """
 
     snapshot: InternalSnapshot
@@ -49,6 +53,7 @@ class ExportSource:
     columns: tuple[Column, ...]
     can_end: bool
     provisional: Region = ()
+    is_merged: bool = False
 
     @property
     def is_view(self) -> bool:
@@ -68,9 +73,30 @@ def read_version(snapshot: InternalSnapshot, table: str) -> object:
     versions = snapshot.versions
     source = snapshot.get_source(table)
     # Any transaction may change a view, or create a table that is missing.
-    if source not in versions or _may_hurry(snapshot, table):
-        return None, snapshot.transaction, snapshot.uncommitted_file_names
-    return versions[source], None, snapshot.uncommitted_file_names
+    if source not in versions or _may_merge(snapshot, table):
+        return None, snapshot.transaction, _list_input_files(snapshot, table)
+    return versions[source], None, snapshot.list_uncommitted_files(source)
+
+
+def list_read_tables(snapshot: InternalSnapshot, table: str) -> set[str]:
+    """Return the names whose uncommitted rows can change what an export of `table` reads."""
+    queries = [entry for entry in list_entries(snapshot) if entry.kind in ("stored", "view")]
+    return list_input_streams(queries, [table])
+
+
+def waits_for_refresh(snapshot: InternalSnapshot, table: str) -> bool:
+    """Return True for a stored query that is exported as it is stored."""
+    is_stored = any(entry.name == table and entry.kind == "stored" for entry in snapshot.catalog)
+    return is_stored and not _may_merge(snapshot, table)
+
+
+def _list_input_files(snapshot: InternalSnapshot, table: str) -> tuple[str, ...]:
+    """A view that reads the clock changes by itself, so any new row is an occasion to read it again."""
+    names = list_read_tables(snapshot, table)
+    views = [view for view in snapshot.saved_queries.values() if view.name in names]
+    if not all(_is_deterministic(view.name, view.query) for view in views):
+        return snapshot.uncommitted_file_names
+    return snapshot.list_uncommitted_files(*names)
 
 
 def open_source(snapshot: InternalSnapshot, table: str) -> ExportSource:
@@ -81,8 +107,8 @@ def open_source(snapshot: InternalSnapshot, table: str) -> ExportSource:
         return ExportSource(snapshot, table, name, columns, can_end=True)
 
     columns = snapshot.columns(table)
-    if _may_hurry(snapshot, table) and (hurried := _open_hurried(snapshot, table)) is not None:
-        return hurried
+    if _may_merge(snapshot, table) and (merged := _open_merged(snapshot, table)) is not None:
+        return merged
 
     is_step = any(entry.name == table and entry.kind == "batch" for entry in snapshot.catalog)
     can_end = table in find_owners(snapshot.catalog) or not (is_step or has_provenance(columns))
@@ -110,7 +136,7 @@ def widen_spans(changes: Region, margin_us: int) -> Region:
     return merge_spans(Span(span.start, span.end).widen(-margin_us, 0) for span in changes)
 
 
-def _open_hurried(snapshot: InternalSnapshot, table: str) -> ExportSource | None:
+def _open_merged(snapshot: InternalSnapshot, table: str) -> ExportSource | None:
     """Return None if no rows wait for a refresh, or if the query has failed or has got other columns."""
     progress = snapshot.progress.read_progress(table)
     if progress is None or progress.error:
@@ -127,10 +153,11 @@ def _open_hurried(snapshot: InternalSnapshot, table: str) -> ExportSource | None
         name = quote_identifier(column.name)
         selected.append(name if column in merged.columns else f"NULL AS {name}")
     sql = f"(SELECT {', '.join(selected)} FROM {quote_identifier(table)})"  # noqa: S608 - quoted
-    return ExportSource(snapshot, table, sql, columns, can_end=True, provisional=merger.find_pending(table))
+    pending = merger.find_pending(table)
+    return ExportSource(snapshot, table, sql, columns, can_end=True, provisional=pending, is_merged=True)
 
 
-def _may_hurry(snapshot: InternalSnapshot, table: str) -> bool:
+def _may_merge(snapshot: InternalSnapshot, table: str) -> bool:
     """Return True for a stored query that has no aggregates, and reads none that change with each reading."""
     queries = [entry for entry in snapshot.catalog if entry.kind in ("stored", "view")]
     if not any(entry.name == table and entry.kind == "stored" for entry in queries):
@@ -147,6 +174,11 @@ def _may_hurry(snapshot: InternalSnapshot, table: str) -> bool:
 @lru_cache(maxsize=256)
 def _has_aggregates(name: str, query: str) -> bool:
     return any(map(is_aggregate, walk_syntax_tree(parse_query(name, query))))
+
+
+@lru_cache(maxsize=256)
+def _is_deterministic(name: str, query: str) -> bool:
+    return is_deterministic(parse_query(name, query))
 
 
 def is_aggregate(node: Node) -> bool:

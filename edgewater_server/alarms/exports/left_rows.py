@@ -86,6 +86,8 @@ class LeftRows:
         """The times at which rows may be missing only for now."""
         self._replayed_at: int | None = None
         """A transaction at which the workers had caught up."""
+        self._checked: tuple[int, bool] | None = None
+        """The transaction at the last call of `find()`, and whether any rows were doubtful then."""
         self.are_workers_current = False
         self.has_more = False
         self.problem = ""
@@ -96,16 +98,32 @@ class LeftRows:
             return None
         return snapshot.transaction, self.are_workers_current
 
-    def find(self, queries: KeyQueries, key: RowKey, limit: int, offered: pa.Table | None = None) -> list[DueDeletion]:
+    def find(
+        self,
+        queries: KeyQueries,
+        key: RowKey,
+        limit: int,
+        offered: pa.Table | None = None,
+        *,
+        has_only_grown: bool = False,
+    ) -> list[DueDeletion]:
         """Return the deletions of up to `limit` keys. Those of the previous call must be finished.
 
         `offered` has the rows that were just read from the same snapshot, and that have got an offer each.
+        `has_only_grown` says that no row has left the table since the previous call.
         """
         source, state = queries.source, self.state
         snapshot = source.snapshot
         self.has_more = False
         self._note_changes(source)
-        doubtful = merge_spans((*self._update_doubtful(source), *guards.find_unwritten_region(snapshot, source.table)))
+        doubtful = self._update_doubtful(source)
+
+        # Only a transaction, or the end of the doubt, can make a deletion possible that had to wait.
+        checked, self._checked = self._checked, (snapshot.transaction, bool(doubtful))
+        if has_only_grown and checked == self._checked and not state.due:
+            return []
+
+        doubtful = merge_spans((*doubtful, *guards.find_unwritten_region(snapshot, source.table)))
         if not (state.unchecked or state.due) or not guards.is_whole(snapshot, source.table):
             return []
 

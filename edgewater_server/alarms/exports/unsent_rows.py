@@ -2,8 +2,8 @@
 
 The table `edgewater_sent` decides whether a row is sent (see `row_queries.py`). A `Checkpoint` only saves work:
 together with the lake's invalidation journal, it gives the times at which there may be unsent rows. Both tables are
-read only for those times. When a new row appears at some time, the records of that time whose rows have left the table
-are ended.
+read only for those times. Uncommitted rows that the last scan has seen are skipped (see `appended_rows.py`). When a new
+row appears at some time, the records of that time whose rows have left the table are ended.
 
 Limits: a view has no checkpoint, nor has a condition with a subquery or the current time, because their rows can change
 without a write to the table. A table without a time column is read whole after each change. One query finds the rows of
@@ -39,6 +39,7 @@ from lake.transaction_log.regions import (
     merge_spans,
 )
 
+from .appended_rows import ScannedRows, remember_rows
 from .deletion_guards import advise_on_view, find_cutoff_us
 from .export_source import ExportSource, convert_changes, open_source, read_version, widen_spans
 from .key_queries import KeyQueries
@@ -73,6 +74,8 @@ class UnsentRows:
         backlog: The number of unsent rows at the last scan, including those that it has returned. While a long
             backlog is sent, the rows that arrive are not counted yet.
         is_complete: Whether the last scan has returned all unsent rows of its snapshot.
+        is_appended: Whether its table had only got further uncommitted rows, so that it has read only those.
+        has_only_grown: Whether those have replaced no other rows, which they can in a stored query.
         order_column: The timestamp column by which the last scan has sorted its rows.
         advice: Why retention changes the results of an exported view, or "".
     """
@@ -93,9 +96,12 @@ class UnsentRows:
         """The number of rows that did not fit into its result. They are in `_rest`."""
         self._rest: Region | None = None
         self._expected_outcomes = 0
+        self._scanned: ScannedRows | None = None
         self.checkpoint = checkpoint
         self.backlog = 0
         self.is_complete = False
+        self.is_appended = False
+        self.has_only_grown = False
         self.order_column: str | None = None
         self.advice = ""
 
@@ -117,10 +123,16 @@ class UnsentRows:
         self._ahead = pa.table({})
         self._rest = None
         self._beyond = 0
+        self._scanned = None
 
     def get_version(self, snapshot: InternalSnapshot) -> object:
         """Return a value that changes whenever the table may have other rows."""
-        return read_version(snapshot, self._result.table)
+        version = read_version(snapshot, self._result.table)
+        return version if self._is_row_filter else (version, snapshot.uncommitted_file_names)
+
+    def has_only_appends(self, snapshot: InternalSnapshot) -> bool:
+        """Return True if a scan would need to read only the uncommitted rows that were appended since the last one."""
+        return self._scanned is not None and self._scanned.has_only_appends(snapshot)
 
     def has_deleted_outcomes(self, snapshot: InternalSnapshot) -> bool:
         """Return True if records have been deleted since the last scan, so that any row may be unsent again."""
@@ -143,7 +155,7 @@ class UnsentRows:
             self._adopted_scope = None
         self._scanned_transaction = snapshot.transaction
 
-        self.is_complete = False
+        self.is_complete = self.is_appended = self.has_only_grown = False
         if not self._ahead.num_rows:
             most = limit_rows_by_bytes(snapshot, self._result.table, _SCANS_AHEAD * limit, _AHEAD_BYTES_MAX)
             self._read_ahead(queries, max(limit, most), now_us)
@@ -186,6 +198,7 @@ class UnsentRows:
         self.order_column = queries.order_column
         self._rest = None
         known_backlog, self._beyond = self._beyond, 0
+        scanned, self._scanned = self._scanned, None
         if not self._adopt(queries, limit):
             return
 
@@ -196,7 +209,10 @@ class UnsentRows:
             return
 
         checkpoint = self._resume(source, now_us)
-        region, provisional = self._find_region(source, checkpoint)
+        appended = scanned.find_new_region(source) if scanned and checkpoint is self.checkpoint else None
+        self.is_appended = appended is not None
+        self.has_only_grown = self.is_appended and not source.is_merged
+        region, provisional = self._find_region(source, checkpoint, appended)
         sent_region = _choose_sent_region(region, checkpoint)
         if not region:
             self._rest = ()
@@ -208,6 +224,7 @@ class UnsentRows:
         self.checkpoint = msgspec.structs.replace(
             checkpoint, transaction=source.snapshot.transaction, unsent=region, uncommitted=provisional
         )
+        self._scanned = remember_rows(source)
 
     def _adopt(self, queries: RowQueries, limit: int) -> bool:
         """Count all copies of some rows as sent whose records name no table. Return True if no such row is left."""
@@ -243,6 +260,8 @@ class UnsentRows:
 
     def _find_rows(self, queries: RowQueries, region: Region, sent_region: Region, limit: int) -> pa.Table:
         rows = queries.find_unsent(region, sent_region, limit)
+        if self.has_only_grown and self._result.deletions:
+            return rows  # Rows that left before the last scan are ended by `left_rows.py`.
         if rows.num_rows and queries.source.can_end and self.end_records(queries, rows[TIME_COLUMN]):
             return queries.find_unsent(region, sent_region, limit)
         return rows
@@ -256,13 +275,19 @@ class UnsentRows:
         self._records.add_marks(self._result.table, self._result.receiver, ends, Mark.ENDED)
         return bool(pc.max(ends["remaining"]).as_py())
 
-    def _find_region(self, source: ExportSource, checkpoint: Checkpoint) -> tuple[Region, Region]:
-        """Return the times at which rows may be unsent, and those of the provisional rows among them."""
+    def _find_region(
+        self, source: ExportSource, checkpoint: Checkpoint, appended: Region | None = None
+    ) -> tuple[Region, Region]:
+        """Return the times at which rows may be unsent, and those of all provisional rows.
+
+        With `appended`, no other provisional row has changed since the checkpoint.
+        """
         snapshot = source.snapshot
         changes = snapshot.journal.find_changes(snapshot.get_source(source.table), checkpoint.transaction)
         committed = convert_changes(source, changes)
         provisional = convert_changes(source, source.provisional)
-        return merge_spans((*checkpoint.unsent, *checkpoint.uncommitted, *committed, *provisional)), provisional
+        uncommitted = (*checkpoint.uncommitted, *provisional) if appended is None else convert_changes(source, appended)
+        return merge_spans((*checkpoint.unsent, *committed, *uncommitted)), provisional
 
     def _resume(self, source: ExportSource, now_us: int) -> Checkpoint:
         """Return the checkpoint if it is still valid, or else one by which any row may be unsent."""

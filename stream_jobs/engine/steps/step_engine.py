@@ -67,6 +67,8 @@ class StepEngine:
         journal_dir: Path | None = None,
     ) -> None:
         self.slots: Collection[int] = range(SLOTS)
+        self.committed_s = float("-inf")
+        """The monotonic time at which a pass has last committed."""
         self._lake = lake
         self._clock = clock
         self._runner = runner
@@ -234,7 +236,9 @@ class StepEngine:
         if any(share.uncommitted for share in shares):
             self._deferring.add(step.id)
 
-        if any(share.is_behind for share in shares) or any(report.has_committed for report in reports):
+        if has_committed := any(report.has_committed for report in reports):
+            self.committed_s = self._clock.monotonic_s()
+        if has_committed or any(share.is_behind for share in shares):
             return True
         return any(report.results for report in reports) and bool(find_reader_kinds(snapshot.catalog, step.tables))
 

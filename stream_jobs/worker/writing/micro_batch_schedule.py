@@ -5,14 +5,17 @@ LOW_TRAFFIC_BYTES is buffered, micro-batches are further apart (see `WorkerSetti
 that may start or end an alarm then waits at most half an interval (see `stream_jobs/threshold_watch.py`).
 
 The time for which a mapping has held a record's rows counts as part of the wait, so the two waits do not add up. A
-quiet site's micro-batches thus follow its mapping's flushes.
+quiet site's micro-batches thus follow its mapping's flushes. So do those of a Kafka mapping whose rows are on their way
+to an export (see `stream_jobs/hurried_paths.py`).
 """
 
 import asyncio
 import contextlib
 import math
+from collections.abc import Callable, Collection
 
 from edgewater.system.clock import Clock
+from stream_jobs.hurried_paths import find_mapping
 from stream_jobs.threshold_watch import ThresholdWatch
 from stream_jobs.worker.consuming.record_buffer import RecordBuffer
 from stream_jobs.worker.settings import WorkerSettings
@@ -23,21 +26,36 @@ _TIMER_TOLERANCE_S = 0.001
 """A deadline this close counts as reached. The event loop does not sleep for tiny durations and would spin forever."""
 _GATHER_FRACTION = 0.4
 """Held rows still wait this part of an interval, so that one micro-batch has their flush from all partitions."""
+_FLUSH_GAP_S = 0.05
+"""A Kafka mapping appends the rows of each partition in turn. After this long without more, its flush is complete."""
+_HURRIED_FRACTION = 0.8
+"""Hurried micro-batches are this part of an interval apart. So a slow flush is seldom split, and none piles up."""
 
 
 class MicroBatchSchedule:
     """The timing of the micro-batches of one buffer. Call its methods in the event loop's thread."""
 
     def __init__(
-        self, settings: WorkerSettings, buffer: RecordBuffer, clock: Clock, thresholds: ThresholdWatch | None
+        self,
+        settings: WorkerSettings,
+        buffer: RecordBuffer,
+        clock: Clock,
+        thresholds: ThresholdWatch | None,
+        list_hurried: Callable[[], Collection[str]] = tuple,
     ) -> None:
+        self._list_hurried = list_hurried
+        self.hurried_mappings: Collection[str] = ()
+        """While there are any, pass each buffered record to `on_record()`."""
+        self._hurried_s: float | None = None
+        """When the last of their buffered records has arrived."""
         self._settings = settings
         self._buffer = buffer
         self._clock = clock
         self._thresholds = thresholds
         self.arrived = asyncio.Event()
         """Set from the first buffered record until a micro-batch leaves the buffer empty."""
-        self._due = asyncio.Event()
+        self._is_due = False
+        self._rescheduled = asyncio.Event()
         self._oldest_s = 0.0
         self._held_since_s = math.inf
         self._last_micro_batch_s = float("-inf")
@@ -50,6 +68,13 @@ class MicroBatchSchedule:
     def restart_interval(self) -> None:
         self._oldest_s = self._clock.monotonic_s()
         self._held_since_s = math.inf
+        self._hurried_s = None
+        self.hurried_mappings = self._list_hurried()
+
+    def on_record(self, message: bytes) -> None:
+        if find_mapping(message) in self.hurried_mappings:
+            self._hurried_s = self._clock.monotonic_s()
+            self._rescheduled.set()
 
     def on_held_record(self, held_s: float) -> None:
         """Note that a mapping has held the rows of a buffered record for this long."""
@@ -58,7 +83,8 @@ class MicroBatchSchedule:
     def make_due(self) -> None:
         """Make a micro-batch due now, even without records."""
         self.arrived.set()
-        self._due.set()
+        self._is_due = True
+        self._rescheduled.set()
 
     def stop(self) -> None:
         """End the wait for an interval, now and later."""
@@ -67,9 +93,7 @@ class MicroBatchSchedule:
 
     def on_micro_batch_done(self) -> None:
         """Schedule the records that arrived during a micro-batch: as usual, or immediately if they fill another."""
-        self._due.clear()
-        if self._buffer.pending_bytes >= self._settings.transaction_bytes_max:
-            self._due.set()
+        self._is_due = self._buffer.pending_bytes >= self._settings.transaction_bytes_max
         if not self._buffer.pending_bytes:
             self.arrived.clear()
 
@@ -90,13 +114,13 @@ class MicroBatchSchedule:
         if self._clock.monotonic_s() - self._last_micro_batch_s >= check_interval_s and self._has_urgent_value(watch):
             return
 
-        while not self._is_stopping:
+        while not (self._is_stopping or self._is_due):
             wait_s = self._get_next_due_s() - self._clock.monotonic_s()
             if wait_s <= _TIMER_TOLERANCE_S:
                 return
+            self._rescheduled.clear()
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._due.wait(), min(wait_s, check_interval_s))
-                return
+                await asyncio.wait_for(self._rescheduled.wait(), min(wait_s, check_interval_s))
             if self._has_urgent_value(watch):
                 return
 
@@ -113,7 +137,13 @@ class MicroBatchSchedule:
         that arrives after an idle period is not delayed by that spacing.
         """
         interval_s, low_traffic_s = self._settings.micro_batch_intervals_s
-        if self._buffer.pending_bytes >= LOW_TRAFFIC_BYTES:
+        is_low_traffic = self._buffer.pending_bytes < LOW_TRAFFIC_BYTES
+        if self._hurried_s is not None:
+            # Large micro-batches are committed, and there must be no more commits than otherwise.
+            spacing_s = _HURRIED_FRACTION * interval_s if is_low_traffic else interval_s
+            flushed_s = max(self._hurried_s + _FLUSH_GAP_S, self._last_micro_batch_s + spacing_s)
+            return min(flushed_s, self._oldest_s + interval_s)
+        if not is_low_traffic:
             return self._oldest_s + interval_s
 
         return max(

@@ -38,6 +38,7 @@ from stream_jobs.hosting.status_files import list_table_failures
 from stream_jobs.hosting.table_watch import FAR_BEHIND_S, TableWatch
 from stream_jobs.worker.settings import WorkerSettings
 from tests.support.data.keyed_steps import (
+    StepHarness,
     build_changes_job,
     catch_up,
     compute_expected_results,
@@ -110,7 +111,7 @@ def test_engine_is_kept_after_an_outage_and_replaced_after_a_bug(monkeypatch: py
 
 def test_new_rows_and_a_stop_end_the_pause_of_steps(lake: Commits, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(engine_thread, "INTERVAL_S", 10 * DEADLINE_S)
-    monkeypatch.setattr(engine_thread, "compute_period_s", lambda *_: 0.0)
+    monkeypatch.setattr(host, "compute_period_s", lambda *_: 0.0)
     is_paused = threading.Event()
     wait = Waiter.wait
 
@@ -254,3 +255,23 @@ def test_other_tables_are_refreshed_while_a_slow_one_has_its_second_attempt(
         threads.stop()
         released.set()
         threads.join(time.monotonic() + DEADLINE_S)
+
+
+@pytest.mark.parametrize(
+    ("is_hurried", "committed_s", "rested_s"), [(False, 0.0, 10.5), (True, 0.0, 10.05), (True, 9.9, 10.9)]
+)
+def test_hurried_steps_rest_only_after_a_commit(is_hurried: bool, committed_s: float, rested_s: float) -> None:
+    assert host.compute_rest_end_s(10.0, 10.05, committed_s, is_hurried=is_hurried) == pytest.approx(rested_s)
+
+
+def test_engine_notes_the_commit_of_a_late_row_but_no_waiting_result(tmp_path: Path) -> None:
+    site = StepHarness(tmp_path)
+    engine = site.start(build_changes_job(), commit_delay_max_s=300)
+    site.send(1, 2)
+    catch_up(engine)
+
+    for minute, is_committed in ((4, False), (3, True)):
+        site.clock.advance(1)
+        site.hold(site.make_rows(minute, value=float(minute)))
+        catch_up(engine)
+        assert (engine.committed_s == site.clock.monotonic_s()) == is_committed

@@ -56,6 +56,8 @@ def test_pause_checks_for_work_when_woken_and_polls_for_what_wakes_nobody(
 
     stopping = Mock(threading.Event, is_set=lambda: False, wait=timeline.sleep)
     pause = PassPause(stopping, Mock(wait=timeline.wait_for_wake_up), is_woken=is_woken)
-    pause.wait(Mock(has_work=has_work, has_attempts=lambda: has_attempts))
+    service = Mock(has_work=has_work, has_attempts=lambda: has_attempts)
+    pause.wait(service)
 
     assert (checked_s, timeline.now_s) == (checks_s, ends_s)
+    assert service.send_hurried_rows.call_count == sum(at_s < work_s for at_s in checks_s)

@@ -2,12 +2,13 @@
 
 import asyncio
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 import pytest
 
 from edgewater.limits import MIB
+from edgewater.protocol.streams import MARKS
 from edgewater.system.clock import ManualClock
 from stream_jobs.service_alerts import DataLoss
 from stream_jobs.threshold_watch import ReadingThresholds, ThresholdWatch, write_thresholds
@@ -22,13 +23,13 @@ from tests.support.fakes.worker_fakes import NAMES, readings_message
 class Consumer:
     """Delivers records of partition 0 to an intake, and records its seeks and alerts."""
 
-    def __init__(self, *, log_lacks_offsets: bool = False) -> None:
+    def __init__(self, *, log_lacks_offsets: bool = False, hurried: Sequence[str] = ()) -> None:
         self.seeks: list[dict[int, int]] = []
         self.alerts: list[str] = []
         self.clock = ManualClock()
         self.buffer = RecordBuffer(2 * MIB)
         self.buffer.reset({0: 0})
-        self.schedule = MicroBatchSchedule(WorkerSettings(), self.buffer, self.clock, None)
+        self.schedule = MicroBatchSchedule(WorkerSettings(), self.buffer, self.clock, None, lambda: hurried)
 
         async def are_offsets_missing(_record: ConsumedRecord, _expected: int) -> bool:
             return log_lacks_offsets
@@ -151,5 +152,38 @@ def test_urgent_value_in_the_first_record_starts_a_micro_batch_without_a_wait(tm
     async def scenario() -> None:
         await consumer.intake.offer(ConsumedRecord(0, 0, 0, readings_message("pump", 1, rows=1)))
         assert not await is_waiting(asyncio.create_task(consumer.schedule.wait()))
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("fields", "wait_s"),
+    [
+        ({"function": "mapping.shop"}, 0.05),
+        ({"function": "mapping.sensors"}, 1.5),
+        ({"function": "mapping.shop", "stream": MARKS}, 1.5),
+    ],
+    ids=["hurried", "other mapping", "mark"],
+)
+def test_only_the_rows_of_a_hurried_mapping_skip_the_intervals(fields: dict[str, str], wait_s: float) -> None:
+    consumer = Consumer(hurried=["shop"])
+    now_s = consumer.clock.monotonic_s()
+    consumer.schedule._last_micro_batch_s = now_s - 0.5
+    message = readings_message("pump", 1, **fields)
+    asyncio.run(consumer.intake.offer(ConsumedRecord(0, 0, 0, b"x"), ConsumedRecord(0, 1, 0, message)))
+    assert consumer.schedule._get_next_due_s() == pytest.approx(now_s + wait_s)
+
+
+def test_hurried_record_ends_a_wait_that_has_begun() -> None:
+    consumer = Consumer(hurried=["shop"])
+
+    async def scenario() -> None:
+        await consumer.deliver(0)
+        waiting = asyncio.create_task(consumer.schedule.wait())
+        assert await is_waiting(waiting)
+
+        await consumer.intake.offer(ConsumedRecord(0, 1, 0, readings_message("pump", 1, function="mapping.shop")))
+        consumer.clock.advance(0.05)
+        assert not await is_waiting(waiting)
 
     asyncio.run(scenario())
