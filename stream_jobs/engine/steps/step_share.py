@@ -1,8 +1,8 @@
 """Keep the tables of one stateful step up to date, for the keys in some slots.
 
 New results may wait for their commit (see `uncommitted_results.py`), and other changes are committed at once.
-Checkpoints are written when the budget for them allows. `Progress.processed` advances only with checkpoints, so after a
-crash the rows since then are processed again, and results that differ are replaced.
+Checkpoints are written when the budget for them allows, or once many rows are unsaved. `Progress.processed` advances
+only with checkpoints, so after a crash the rows since then are processed again, and results that differ are replaced.
 
 Guarantees: every transaction advances the progress of the slots that it concerns, which fences a former owner.
 
@@ -61,6 +61,8 @@ _BURST_BYTES = MIB
 _COMMIT_BYTES = 12 * KIB
 """About what a checkpoint costs besides its entries: a Parquet file, a Delta commit and the progress of all slots."""
 _UNSAVED_BYTES_MAX = 64 * MIB
+_UNSAVED_ROWS_MAX = 200_000
+"""This many rows get a checkpoint outside the budget. That bounds the replay after a crash, and the work of a stop."""
 
 
 @dataclass(slots=True)
@@ -106,6 +108,7 @@ class StepShare:
         self._queue_unread(self.histories)
         self._needs_last_part = False
         self._unsaved = {key for key, history in self.histories.items() if not history.checkpoints}
+        self._unsaved_rows = 0
         self._unsaved_bytes = 0
         """The size of the states of a step with a codec that are encoded, but not stored."""
         self._backfill = BackfillCounter(clock, self._stored)
@@ -199,6 +202,7 @@ class StepShare:
         part = self._feeder.feed(source, keys, timing, self._pending.first_us)
 
         self._unsaved.update(keys)
+        self._unsaved_rows += part.rows
         self._queue_unread(keys)
         self._by_last_row.update(keys)
         self._idle_keys.update(keys)
@@ -227,6 +231,11 @@ class StepShare:
         """Whether a transaction has changed the input since the last checkpoint."""
         return any(stored.processed < self._progress.processed for stored in self._stored.values())
 
+    @property
+    def _has_many_unsaved_rows(self) -> bool:
+        """A state with a codec can have megabytes, so only the budget decides when that is stored."""
+        return self._unsaved_rows >= _UNSAVED_ROWS_MAX and not self._step.has_codec
+
     def save(self, source: StepInput, changes: Mapping[str, Replacement], freed: Collection[str] = ()) -> str:
         """Commit `changes`, a checkpoint of each changed key, and the deletion of `freed`. Return a warning, if any."""
         keys = {key: self.histories[key] for key in self._unsaved}
@@ -245,10 +254,11 @@ class StepShare:
             progress = replace(progress, invalid=(Span(self._pending.first_us, AFTER_ALL),))
         self._commit(source.snapshot, changes, entries, dict.fromkeys(self._stored, progress), freed)
 
+        if not self._has_many_unsaved_rows:
+            self._credit_bytes -= _COMMIT_BYTES + sum(map(len, entries)) + sum(map(len, entries.values()))
         self._unsaved.clear()
-        self._unsaved_bytes = 0
+        self._unsaved_rows = self._unsaved_bytes = 0
         self._saved_s = self._clock.monotonic_s()
-        self._credit_bytes -= _COMMIT_BYTES + sum(len(name) + len(value) for name, value in entries.items())
         return warning
 
     # Changes of the input
@@ -522,7 +532,7 @@ class StepShare:
 
         if not self.has_unsaved_progress:
             return False
-        if self._unsaved_bytes > _UNSAVED_BYTES_MAX:
+        if self._has_many_unsaved_rows or self._unsaved_bytes > _UNSAVED_BYTES_MAX:
             return True
 
         has_results |= any(stored.batch_id for stored in self._stored.values())  # Another process has committed them.
