@@ -1,4 +1,4 @@
-"""Compare the rows per CPU second of `key=` steps with those of Bytewax, for four kinds of state.
+"""Compare the rows per CPU second of `key=` steps with those of Bytewax, for several kinds of state.
 
     python benchmarks/stateful_steps.py [--peers PYTHON] [--runs 5] [--scale 1]
     python benchmarks/stateful_steps.py --release COMMIT
@@ -92,25 +92,39 @@ def smooth(row: Any, state: Any) -> dict[str, float]:
     return {"mean": state["mean"]}
 
 
+def deduplicate(row: Any, state: Any) -> dict[str, float] | None:
+    is_new = not state["is_seen"]
+    state["is_seen"] = True
+    return {"first": row["value"]} if is_new else None
+
+
 class Case(NamedTuple):
     title: str
     function: Callable[[Any, Any], Any]
     state: dict[str, Any]
     rows: int
     keys: int
+    spacing_us: int = 0
+    """The time between the rows of two keys."""
 
     @property
     def results(self) -> int:
+        if self.function is deduplicate:
+            return self.keys
         return self.rows if self.function is smooth else 0
 
 
 def list_cases(scale: float) -> list[Case]:
     many = round(30_000 * scale)
+    events = round(100_000 * scale)
     return [
         Case("the last 100 values in the state", keep_last, {"values": []}, round(20_000 * scale), 20),
         Case("100 keys, a counter", count_rows, {"count": 0}, round(45_000 * scale), 100),
         Case("a result for each row", smooth, {"mean": 0.0}, round(45_000 * scale), 100),
         Case(f"{many:,} keys, one row each", count_rows, {"count": 0}, many, many),
+        Case("de-duplication, a tenth repeated", deduplicate, {"is_seen": False}, events, events * 9 // 10, 10),
+        Case("a new key and a result for each row", smooth, {"mean": 0.0}, events, events, 10),
+        Case("1,000 keys, a result for each row", smooth, {"mean": 0.0}, events, 1000, 10),
     ]
 
 
@@ -118,7 +132,7 @@ def build_columns(case: Case) -> dict[str, list[Any]]:
     """Return the readings of a case. Each key has one a second."""
     numbers = range(case.rows)
     return {
-        "ts": [FIRST_US + number // case.keys * 1_000_000 for number in numbers],
+        "ts": [FIRST_US + number // case.keys * 1_000_000 + number % case.keys * case.spacing_us for number in numbers],
         "device": [f"d{number % case.keys % DEVICES}" for number in numbers],
         "name": [f"r{number % case.keys // DEVICES}" for number in numbers],
         "value": [1.5 + number for number in numbers],
@@ -135,9 +149,9 @@ def measure_edgewater(case: Case) -> float:
     readings = pa.table(columns | {"ts": pa.array(columns["ts"], pa.timestamp("us", tz="UTC"))})
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as folder, open_commits(folder, create=True) as lake:
         engine = start_steps(lake, job)
-        # Neither program is charged for its start. Here, an earlier row makes the engine open DuckDB.
+        # Neither program is charged for its start. Here, a row of another key makes the engine open DuckDB.
         earlier = pa.array([FIRST_US - 3_600_000_000], readings["ts"].type)
-        lake.write({"readings": readings.slice(0, 1).set_column(0, "ts", earlier)})
+        lake.write({"readings": readings.slice(0, 1).set_column(0, "ts", earlier).set_column(2, "name", [["start"]])})
         catch_up(engine)
         earlier_results = engine.fields()["rows_landed"]
         lake.write({"readings": readings})
@@ -146,7 +160,7 @@ def measure_edgewater(case: Case) -> float:
         engine.close()
         seconds = time.process_time() - started_s
         fields = engine.fields()
-    if (fields["keys"], fields["rows_landed"] - earlier_results, fields["dead_letters"]) != (
+    if (fields["keys"] - 1, fields["rows_landed"] - earlier_results, fields["dead_letters"]) != (
         case.keys,
         case.results,
         0,
