@@ -1,6 +1,5 @@
 """Find the rows that the live job of a stateful step has not processed yet, from what it has stored."""
 
-from collections.abc import Collection
 from functools import partial
 
 from lake.derived.slicing import find_uncommitted_region
@@ -8,11 +7,10 @@ from lake.snapshots.progress import SLOTS, Progress
 from lake.transaction_log.regions import Region, clip_region, merge_spans
 
 from .definitions import build_earlier_input, list_slots_to_rerun
-from .history import History
 from .retention import group_slots
 from .state_entries import StateTable, load_histories
 from .status import combine_progress
-from .step_input import StepInput, create_history
+from .step_input import StepInput, find_or_add_history
 from .verification import verify_keys
 
 
@@ -47,15 +45,8 @@ def find_backlog(source: StepInput, job_id: str, end_us: int) -> dict[str, int]:
     for horizon, slots in group_slots(snapshot.progress, source.step.id, range(SLOTS)).items():
         histories = load_histories(source, StateTable(job_id, source.step.id), slots, horizon)
         if region := clip_region(changed, horizon, end_us):
-            verify_keys(source, region, horizon, histories, partial(find_history, source, slots, histories))
+            verify_keys(source, region, horizon, histories, partial(find_or_add_history, source.step, slots, histories))
         for key, history in histories.items():
             if history.resume is not None and history.resume < end_us:
                 starts[key] = history.resume
     return starts
-
-
-def find_history(source: StepInput, slots: Collection[int], histories: dict[str, History], key: str) -> History | None:
-    """Return the history of `key`, adding a new one to `histories`. Return None if the key is in another slot."""
-    if key not in histories and (history := create_history(source.step, key)).slot in slots:
-        histories[key] = history
-    return histories.get(key)

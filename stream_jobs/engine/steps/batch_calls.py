@@ -6,7 +6,7 @@ fails for everything stops its step instead, because a typo must not turn the wh
 
 from bisect import bisect_right
 from functools import partial
-from itertools import accumulate, chain
+from itertools import chain
 
 import pyarrow as pa
 
@@ -20,7 +20,7 @@ from stream_jobs.jobs.step_watchdog import call_with_watchdog
 
 from .batch_results import Batch, label_results
 from .failures import describe_failed_row
-from .protocol import Failure, KeyOutcome, KeyRun, RunReply, RunRequest, decode_rows, encode_rows
+from .protocol import Failure, RunReply, RunRequest, decode_rows, encode_rows
 
 SAMPLE_ROWS = 32
 """A step stops only once it has failed for this many rows, with no success in between."""
@@ -39,10 +39,11 @@ class BatchCalls:
 
     def run(self, request: RunRequest) -> RunReply:
         """Raise RejectError if the function fails for every row that is tried."""
-        times = pa.array(chain.from_iterable(run.times for run in request.keys), pa.timestamp("us", tz="UTC"))
+        times = pa.array(request.times, pa.timestamp("us", tz="UTC"))
         batch = Batch(decode_rows(request.rows), times, request.time_column)
-        key_ends = [*accumulate(len(run.times) for run in request.keys)]
-        reply = RunReply([KeyOutcome([INITIAL_STATE] * (len(run.cuts) + 1)) for run in request.keys])
+        reply = RunReply([INITIAL_STATE] * len(request.keys))
+        for key, plan in request.plans.items():
+            reply.cut_states[key] = [INITIAL_STATE] * len(plan.cuts)
 
         pending = [(0, len(times))]
         while pending:
@@ -61,8 +62,8 @@ class BatchCalls:
                     pending += halves
                 else:
                     self._failed_rows += 1
-                    run = request.keys[bisect_right(key_ends, start)]
-                    reply.failures.append(_describe_failure(batch.copy_row(start), run, error))
+                    key = request.keys[bisect_right(request.ends, start)]
+                    reply.failures.append(_describe_failure(batch.copy_row(start), key, error))
             else:
                 for table, rows in results.items():
                     reply.results.setdefault(table, []).append(encode_rows(rows))
@@ -106,6 +107,6 @@ class BatchCalls:
         return True
 
 
-def _describe_failure(single: Batch, run: KeyRun, error: RejectError) -> Failure:
+def _describe_failure(single: Batch, key: str, error: RejectError) -> Failure:
     (row,) = chain.from_iterable(map(iter_row_dicts, single.rows.to_batches()))
-    return describe_failed_row(row, error, run.key, single.times[0].value)
+    return describe_failed_row(row, error, key, single.times[0].value)

@@ -1,32 +1,22 @@
 """Give the unread rows of keys to the runner, one bounded part at a time, and add checkpoints to their histories."""
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 
-import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from edgewater.errors import RejectError
 from lake.derived import evaluation
+from lake.snapshots.progress import SLOTS
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, DEVICES_MAX, Region, Span, clip_region, merge_spans
 from stream_jobs.jobs.work_size import WorkSize
 
 from .history import HASH_MODULUS, Checkpoint, History, find_cuts, list_boundaries
-from .key_indexes import KeyQueue
-from .protocol import (
-    Failure,
-    KeyOutcome,
-    KeyRun,
-    RunReply,
-    RunRequest,
-    StepDescription,
-    StepRunner,
-    decode_rows,
-    encode_rows,
-)
+from .protocol import Failure, KeyPlan, RunReply, RunRequest, StepDescription, StepRunner, decode_rows, encode_rows
 from .results import Range
 from .row_labels import HASH, KEY, TIME
 from .state_entries import StateTable
@@ -65,15 +55,16 @@ class Part:
     """Only the last part of a backlog makes the idle calls that are due."""
 
 
-class _Work(msgspec.Struct, gc=False):
-    """A key's run, and the range of the part's rows that it gets."""
+@dataclass(slots=True)
+class _Work:
+    """The rows of a part and their keys, as columns. The attributes are those of a `RunRequest`."""
 
-    history: History
-    run: KeyRun
-    start: int = 0
-    stop: int = 0
-    events: Sequence[int] = ()
-    """The times of the rows, and of the idle call after them."""
+    rows: pa.Table
+    times: list[int]
+    hashes: list[int]
+    keys: list[str]
+    ends: list[int]
+    plans: dict[str, KeyPlan] = field(default_factory=dict)
 
 
 class Feeder:
@@ -85,59 +76,56 @@ class Feeder:
         self._cuts: list[int] = []
         self._size = WorkSize()
 
+    def count_part_rows(self, source: StepInput) -> int:
+        """Return how many rows the next part may have."""
+        return min(source.slicer.limit_part_rows(PART_ROWS), self._size.rows)
+
     def feed(self, source: StepInput, keys: Mapping[str, History], timing: Timing, limit: int = AFTER_ALL) -> Part:
         """Process the earliest unread rows of `keys`, and call the idle function where that is due.
 
         Other keys have unread rows from the time `limit` on, so the part ends there at the latest.
         """
         rows, end = self._read_part(source, keys, limit)
-        works = _plan_works(source.step, rows, keys, end, timing)
-        hashes = rows[HASH].to_pylist()
         part = Part(is_last=end == AFTER_ALL)
-        has_idle_calls = bool(source.step.idle_us)
-        for work, outcome in self._run(source, rows.select(source.schema.names), works, part):
-            history = work.history
-            if outcome.is_lost:
-                history.rewind(history.last, timing.horizon)
-                _check_not_live(work.run.key, history)
-                continue
-            if end < AFTER_ALL and outcome.states[-1:] == [None]:
+        work = _group_rows(_drop_read_rows(rows, keys), source.schema.names)
+        without_rows = keys.keys() - work.keys
+        _plan_keys(source.step, work, keys, timing, part.is_last)
+
+        for key in without_rows:
+            history = keys[key]
+            if part.is_last and (plan := _plan_key(source.step, history, [], timing, is_last=True)).ends_idle:
+                work.keys.append(key)
+                work.ends.append(len(work.times))
+                work.plans[key] = plan
+            # A key without unread rows waits for the last part. An earlier one would move its `resume` back to `end`.
+            elif part.is_last or (history.resume is not None and history.resume < end):
+                _advance(source.step, key, history, end, timing.horizon, part, has_calls=False)
+
+        for first, request, reply in self._run(source, work, keys, part):
+            if not part.is_last and reply.warning and _lacks_state(request, reply):
                 raise RejectError(part.warning)  # A backfill cannot go on without its checkpoints.
+            _apply_reply(
+                source.step, request, reply, work.hashes[first : first + len(request.times)], keys, end, timing, part
+            )
 
-            # A stale key may have a result of the idle function, which must stay until the last part repeats the call.
-            is_done = part.is_last or (history.unread_until < end and not (history.is_stale and has_idle_calls))
-            if history.is_stale:
-                part.replaced += _list_replaced(source, work, timing.horizon, AFTER_ALL if is_done else end)
-            _add_checkpoints(work, outcome, hashes, timing)
-            part.rows += work.stop - work.start
-            part.rows_by_slot[history.slot] += work.stop - work.start
-            history.skip = 0
-            if is_done:
-                history.resume = None
-                history.unread_until = BEFORE_ALL
-                history.is_stale = False
-            else:
-                history.resume = end
-
-        first_times = next((work.run.times for work in works if work.run.times), [0])
-        is_indivisible = part.rows == len(first_times) and first_times[0] == first_times[-1]
+        is_indivisible = part.rows > 0 and part.rows == work.ends[0] and work.times[0] == work.times[part.rows - 1]
         self._size.record(part.rows, part.seconds, is_indivisible=is_indivisible)
         return part
 
     def encode_live_states(self, source: StepInput, keys: Mapping[str, History], horizon: int) -> str:
         """Fetch the states that only the runner has. Return a warning if one cannot be encoded."""
-        works = [
-            _Work(history, KeyRun(key, is_live=True))
-            for key, history in keys.items()
-            if history.checkpoints and history.checkpoints[-1].is_live
-        ]
+        if not source.step.has_codec:
+            return ""
 
+        live = [key for key, history in keys.items() if history.is_live]
+        work = _Work(pa.table({}), [], [], live, [0] * len(live), dict.fromkeys(live, KeyPlan(is_live=True)))
         part = Part()
-        for work, outcome in self._run(source, pa.table({}), works, part):
-            if outcome.is_lost:
-                work.history.rewind(work.history.last, horizon)
-            else:
-                work.history.checkpoints[-1].state = outcome.states[-1]
+        for _, request, reply in self._run(source, work, keys, part):
+            for key, state in zip(request.keys, reply.states, strict=True):
+                if key in reply.lost:
+                    keys[key].rewind(keys[key].last, horizon)
+                else:
+                    keys[key].checkpoints[-1].state = state
         return part.warning
 
     def _read_part(self, source: StepInput, keys: Mapping[str, History], limit: int) -> tuple[pa.Table, int]:
@@ -149,7 +137,7 @@ class Feeder:
             self._cuts = _find_part_ends(source, region)
 
         end = min(self._cuts[0], limit) if self._cuts else limit
-        rows_max = min(source.slicer.limit_part_rows(PART_ROWS), self._size.rows)
+        rows_max = self.count_part_rows(source)
         rows = source.read(clip_region(region, end=end), starts, rows_max + 1)
         if rows.num_rows <= rows_max:
             return rows, end
@@ -167,38 +155,40 @@ class Feeder:
         return rows, end + 1 if has_later_rows else limit
 
     def _run(
-        self, source: StepInput, rows: pa.Table, works: list[_Work], part: Part
-    ) -> Iterator[tuple[_Work, KeyOutcome]]:
-        """Yield each work with its outcome. Once the function has taken too long, leave the rest to the next part."""
-        for work in works:
-            if not (work.events or work.run.is_live):
-                yield work, KeyOutcome()  # The runner has nothing to do for this key.
+        self, source: StepInput, work: _Work, keys: Mapping[str, History], part: Part
+    ) -> Iterator[tuple[int, RunRequest, RunReply]]:
+        """Yield each request with the index of its first row, and its reply.
 
-        works = [work for work in works if work.events or work.run.is_live]
-        heads = {work.run.key: work.history.checkpoints[-1] for work in works if work.history.checkpoints}
+        Once the function has taken too long, leave the rest to the next part.
+        """
+        heads = {key: checkpoints[-1] for key in work.keys if (checkpoints := keys[key].checkpoints)}
         self._states.load_states(source.snapshot, heads)
+        states = {key: head.state for key, head in heads.items()}
 
-        for batch in _split_into_requests(source.step, works, self._size.rows):
-            if heads:
-                for work in batch:
-                    if (head := heads.get(work.run.key)) is not None:
-                        work.run.state = head.state
-            content = encode_rows(_select_rows(rows, batch))
-            request = RunRequest(source.step.id, content, [work.run for work in batch], source.time_column)
+        first = 0
+        for indexes in _split_into_requests(source.step, work.ends, self._size.rows):
+            names = work.keys[indexes]
+            ends = [end - first for end in work.ends[indexes]]
+            request = RunRequest(
+                step=source.step.id,
+                rows=encode_rows(work.rows.slice(first, ends[-1])),
+                times=work.times[first : first + ends[-1]],
+                keys=names,
+                ends=ends,
+                states=[*map(states.get, names)],
+                plans={key: work.plans[key] for key in names if key in work.plans},
+                time_column=source.time_column,
+            )
             reply = self._runner.run(request)
             _add_reply(part, reply)
-            yield from zip(batch, reply.keys, strict=True)
+            yield first, request, reply
+            first += ends[-1]
             if part.seconds > 1.5 * self._size.target_s:
                 return
 
 
-def take_next_keys(pending: KeyQueue) -> list[str]:
-    """Remove and return the keys whose unread rows begin first. They are enough to fill a part."""
-    return pending.pop_first(PART_ROWS)
-
-
-def _split_into_requests(step: StepDescription, works: list[_Work], rows_max: int) -> Iterator[list[_Work]]:
-    """Yield requests of doubling size, between which a part can end.
+def _split_into_requests(step: StepDescription, ends: Sequence[int], rows_max: int) -> Iterator[slice]:
+    """Yield the keys of requests of doubling size, between which a part can end.
 
     That is needed if many keys have rows of the same time, or if the function has suddenly become slow.
     """
@@ -206,17 +196,16 @@ def _split_into_requests(step: StepDescription, works: list[_Work], rows_max: in
     if not step.is_batch:  # Each request would pay the fixed cost of a call again.
         rows_max = min(rows_max, _FIRST_REQUEST_ROWS_MAX)
 
-    request: list[_Work] = []
-    total_rows = 0
-    for work in works:
-        request.append(work)
-        total_rows += len(work.events)
-        if total_rows >= rows_max or len(request) == keys_max:
-            yield request
-            request = []
-            rows_max = max(rows_max, 2 * total_rows)
-    if request:
-        yield request
+    # The keys that have only an idle call come last, and each counts as a row.
+    with_rows = bisect_left(ends, ends[-1]) + 1 if ends and ends[-1] else 0
+    rows = ends[-1] if ends else 0
+    calls = [*ends[:with_rows], *range(rows + 1, rows + 1 + len(ends) - with_rows)]
+    start = 0
+    while start < len(calls):
+        stop = min(bisect_left(calls, rows_max, start) + 1, start + keys_max, len(calls))
+        yield slice(start, stop)
+        rows_max = max(rows_max, 2 * calls[stop - 1])
+        start = stop
 
 
 def _find_part_ends(source: StepInput, region: Region) -> list[int]:
@@ -225,10 +214,12 @@ def _find_part_ends(source: StepInput, region: Region) -> list[int]:
 
 
 def find_unread_region(source: StepInput, keys: Mapping[str, History], starts: Mapping[str, int]) -> Region:
+    if not source.is_by_device:
+        return merge_spans([Span(min(starts.values()), AFTER_ALL)] if starts else [])
+
     by_device: dict[str | None, int] = {}
-    is_by_device = source.is_by_device
     for key, start in starts.items():
-        device = keys[key].device if is_by_device else None
+        device = keys[key].device
         if start < by_device.get(device, AFTER_ALL + 1):
             by_device[device] = start
 
@@ -242,70 +233,53 @@ def find_unread_region(source: StepInput, keys: Mapping[str, History], starts: M
     return merge_spans(spans, 2)
 
 
-def _plan_works(
-    step: StepDescription, rows: pa.Table, keys: Mapping[str, History], end: int, timing: Timing
-) -> list[_Work]:
-    """Return the work for each key, in the order of `rows`, which are complete before the time `end`."""
-    times = rows[TIME].to_pylist()
+def _drop_read_rows(rows: pa.Table, keys: Mapping[str, History]) -> pa.Table:
+    """Drop the first rows of the keys that continue among rows of the same time."""
+    skips = {key: history.skip for key, history in keys.items() if history.skip}
+    if not skips:
+        return rows
+
+    is_unread = []
+    for key in rows[KEY].to_pylist():
+        skips[key] = skips.get(key, 0) - 1
+        is_unread.append(skips[key] < 0)
+    return rows.filter(pa.array(is_unread, pa.bool_()))
+
+
+def _group_rows(rows: pa.Table, columns: Sequence[str]) -> _Work:
     groups = pc.run_end_encode(rows[KEY].combine_chunks())
-    ranges = dict(zip(groups.values.to_pylist(), pairwise([0, *groups.run_ends.to_pylist()]), strict=True))
-    ranges |= dict.fromkeys(keys.keys() - ranges.keys(), (len(times), len(times)))
-
-    is_last = end == AFTER_ALL
-    works = []
-    for key, (start, stop) in ranges.items():
-        history = keys[key]
-        # A key without unread rows waits for the last part. An earlier one would move its `resume` back to `end`.
-        if is_last or (history.resume is not None and history.resume < end):
-            unread = min(start + history.skip, stop) if history.skip else start
-            work = _Work(history, KeyRun(key, times[unread:stop]), unread, stop)
-            _plan_run(step, work, timing, is_last)
-            works.append(work)
-    return works
+    times = rows[TIME].to_pylist()
+    hashes = rows[HASH].to_pylist()
+    return _Work(rows.select(columns), times, hashes, groups.values.to_pylist(), groups.run_ends.to_pylist())
 
 
-def _plan_run(step: StepDescription, work: _Work, timing: Timing, is_last: bool) -> None:
-    run = work.run
-    head = work.history.checkpoints[-1] if work.history.checkpoints else None
-    if head is not None:
-        run.previous_us = head.row_us
-        run.is_idle = head.is_idle
+def _plan_keys(step: StepDescription, work: _Work, keys: Mapping[str, History], timing: Timing, is_last: bool) -> None:
+    """Add the plans of the keys that have rows. A single row has no cuts, so it needs one only for these options."""
+    has_options = step.has_codec or step.idle_us is not None or step.forget_us is not None
+    for key, (start, stop) in zip(work.keys, pairwise([0, *work.ends]), strict=True):
+        if has_options or stop - start > 1:
+            work.plans[key] = _plan_key(step, keys[key], work.times[start:stop], timing, is_last=is_last)
 
-    work.events = run.times
-    if is_last and step.idle_us and timing.watermark_us is not None:
-        _plan_idle_call(work, step.idle_us, timing.watermark_us)
-    if not work.events:
-        return
 
-    if head is not None and head.is_live:
-        run.is_live = True
+def _plan_key(step: StepDescription, history: History, times: list[int], timing: Timing, *, is_last: bool) -> KeyPlan:
     # Earlier parts end with a checkpoint. Otherwise a row that fails in a later part would undo them, forever.
-    run.keeps_live = step.has_codec and is_last
-    if len(work.events) > 1 or run.is_live:
-        boundaries = list_boundaries(work.events[-1], timing.now_us, timing.horizons, is_coarse=step.has_codec)
-        run.cuts = find_cuts(work.events, head.last if head is not None and run.is_live else None, boundaries)
+    plan = KeyPlan(keeps_live=step.has_codec and is_last)
+    if history.checkpoints:
+        head = history.checkpoints[-1]
+        plan.previous_us = head.row_us
+        plan.is_idle = head.is_idle
+        plan.is_live = head.is_live
 
+    if is_last and step.idle_us and timing.watermark_us is not None and (times or not plan.is_idle):
+        row_us = times[-1] if times else plan.previous_us
+        if row_us is not None and row_us + step.idle_us < timing.watermark_us:
+            plan.ends_idle = True
+            times = [*times, row_us + step.idle_us]
 
-def _plan_idle_call(work: _Work, idle_us: int, watermark_us: int) -> None:
-    run = work.run
-    if run.times:
-        row_us = run.times[-1]
-    elif run.is_idle or run.previous_us is None:
-        return  # The call has been made, or the key has never had a row.
-    else:
-        row_us = run.previous_us
-    if row_us + idle_us < watermark_us:
-        run.ends_idle = True
-        work.events = [*run.times, row_us + idle_us]
-
-
-def _select_rows(rows: pa.Table, works: Sequence[_Work]) -> pa.Table:
-    """Return the rows of `works`. They are adjacent unless some have been read before."""
-    first = works[0].start
-    count = works[-1].stop - first
-    if count == sum(work.stop - work.start for work in works):
-        return rows.slice(first, count)
-    return rows.take(pa.array([index for work in works for index in range(work.start, work.stop)], pa.int64()))
+    if len(times) > 1 or (times and plan.is_live):
+        boundaries = list_boundaries(times[-1], timing.now_us, timing.horizons, is_coarse=step.has_codec)
+        plan.cuts = find_cuts(times, history.last if plan.is_live else None, boundaries)
+    return plan
 
 
 def _add_reply(part: Part, reply: RunReply) -> None:
@@ -318,54 +292,84 @@ def _add_reply(part: Part, reply: RunReply) -> None:
     part.warning = reply.warning or part.warning
 
 
-def _check_not_live(key: str, history: History) -> None:
-    if history.checkpoints and history.checkpoints[-1].is_live:
-        raise RejectError(f"the state of key {key} was lost before it could be stored")
+def _lacks_state(request: RunRequest, reply: RunReply) -> bool:
+    return any(state is None and key not in reply.lost for key, state in zip(request.keys, reply.states, strict=True))
 
 
-def _list_replaced(source: StepInput, work: _Work, horizon: int, end: int) -> list[Range]:
-    """Return the ranges of the results that follow the key's current state."""
-    run = work.run
-    start = work.history.last + 1
-    ranges = [Range(run.key, max(start, horizon), end)]
-    if source.step.idle_us and run.previous_us is not None and work.events:
-        # The only result that can still be made before the horizon is that of the idle function.
-        idle_us = run.previous_us + source.step.idle_us
-        if start <= idle_us < horizon:
-            ranges.append(Range(run.key, idle_us, idle_us + 1))
-    return ranges
-
-
-def _add_checkpoints(work: _Work, outcome: KeyOutcome, part_hashes: Sequence[int], timing: Timing) -> None:
-    events = work.events
-    run = work.run
-    checkpoints = work.history.checkpoints
-    if not events:
-        return
-
-    hashes = part_hashes[work.start : work.stop]
-    if not run.cuts and not run.ends_idle:
-        (state,) = outcome.states
-        checkpoints.append(
-            Checkpoint(events[0], events[-1], events[-1], len(hashes), sum(hashes) % HASH_MODULUS, state)
-        )
-    else:
-        _add_cut_checkpoints(work, outcome, hashes)
-
-    if len(checkpoints) > 1:
-        work.history.thin(list_boundaries(events[-1], timing.now_us, timing.horizons), timing.horizon)
-
-
-def _add_cut_checkpoints(work: _Work, outcome: KeyOutcome, key_hashes: Sequence[int]) -> None:
-    events = work.events
-    run = work.run
-    checkpoints = work.history.checkpoints
-    for (start, stop), state in zip(pairwise([0, *run.cuts, len(events)]), outcome.states, strict=True):
-        if stop == 0:
-            checkpoints[-1].state = state
+def _apply_reply(
+    step: StepDescription,
+    request: RunRequest,
+    reply: RunReply,
+    hashes: list[int],
+    keys: Mapping[str, History],
+    end: int,
+    timing: Timing,
+    part: Part,
+) -> None:
+    """Add the checkpoints of a request, whose rows have these `hashes` and are complete before the time `end`."""
+    times = request.times
+    rows_by_slot = [0] * SLOTS
+    for key, (first, stop), state in zip(request.keys, pairwise([0, *request.ends]), reply.states, strict=True):
+        history = keys[key]
+        if key in reply.lost:
+            history.rewind(history.last, timing.horizon)
+            if history.is_live:
+                raise RejectError(f"the state of key {key} was lost before it could be stored")
             continue
-        hashes = key_hashes[start:stop]
-        row_us = run.times[min(stop, len(run.times)) - 1] if run.times else checkpoints[-1].row_us
-        checkpoints.append(
-            Checkpoint(events[start], events[stop - 1], row_us, len(hashes), sum(hashes) % HASH_MODULUS, state)
-        )
+
+        _advance(step, key, history, end, timing.horizon, part, has_calls=True)
+        rows_by_slot[history.slot] += stop - first
+        start = first
+        checkpoints = history.checkpoints
+        plan = request.plans.get(key)
+        if plan is not None and plan.cuts:
+            for cut, cut_state in zip(plan.cuts, reply.cut_states[key], strict=True):
+                if cut:
+                    checkpoints.append(_build_checkpoint(times, hashes, start, first + cut, cut_state))
+                else:
+                    checkpoints[-1].state = cut_state
+                start = first + cut
+
+        if start < stop:
+            checkpoints.append(_build_checkpoint(times, hashes, start, stop, state))
+        if plan is not None and plan.ends_idle and step.idle_us:
+            row_us = checkpoints[-1].row_us
+            idle_us = row_us + step.idle_us
+            if start < stop:
+                checkpoints[-1].last = idle_us
+            else:
+                checkpoints.append(Checkpoint(idle_us, idle_us, row_us, 0, 0, state))
+        if len(checkpoints) > 1:
+            history.thin(list_boundaries(checkpoints[-1].last, timing.now_us, timing.horizons), timing.horizon)
+
+    part.rows += sum(rows_by_slot)
+    part.rows_by_slot += Counter(dict(enumerate(rows_by_slot)))
+
+
+def _build_checkpoint(times: list[int], hashes: list[int], start: int, stop: int, state: bytes | None) -> Checkpoint:
+    last = times[stop - 1]
+    return Checkpoint(times[start], last, last, stop - start, sum(hashes[start:stop]) % HASH_MODULUS, state)
+
+
+def _advance(
+    step: StepDescription, key: str, history: History, end: int, horizon: int, part: Part, *, has_calls: bool
+) -> None:
+    """Note that a key has read its rows before `end`. Call this before their checkpoints are added."""
+    # A stale key may have a result of the idle function, which must stay until the last part repeats the call.
+    is_done = part.is_last or (history.unread_until < end and not (history.is_stale and step.idle_us))
+    if history.is_stale:
+        start = history.last + 1
+        part.replaced.append(Range(key, max(start, horizon), AFTER_ALL if is_done else end))
+        if step.idle_us and history.checkpoints and has_calls:
+            # The only result that can still be made before the horizon is that of the idle function.
+            idle_us = history.checkpoints[-1].row_us + step.idle_us
+            if start <= idle_us < horizon:
+                part.replaced.append(Range(key, idle_us, idle_us + 1))
+
+    history.skip = 0
+    if is_done:
+        history.resume = None
+        history.unread_until = BEFORE_ALL
+        history.is_stale = False
+    else:
+        history.resume = end

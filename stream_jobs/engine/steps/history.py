@@ -81,9 +81,20 @@ class History(msgspec.Struct, gc=False):
     def last(self) -> int:
         return self.checkpoints[-1].last if self.checkpoints else BEFORE_ALL - 1
 
+    @property
+    def is_live(self) -> bool:
+        """Whether the current state exists only as an object in the runner."""
+        return bool(self.checkpoints) and self.checkpoints[-1].is_live
+
+    @property
+    def is_new(self) -> bool:
+        """Whether the key waits for its first rows, and the lake has neither an entry nor a result of it."""
+        return not self.checkpoints and self.resume is not None and not (self.is_stale or self.is_marked)
+
     def read_from(self, time: int, until: int = AFTER_ALL) -> None:
         """Note that there are unread rows from `time` on, of which none is later than `until`."""
-        self.resume = time if self.resume is None else min(self.resume, time)
+        if self.resume is None or time < self.resume:
+            self.resume = time
         self.unread_until = max(self.unread_until, until)
 
     def rewind(self, time: int, horizon: int) -> None:

@@ -25,9 +25,8 @@ class IdleKeys:
         if self._idle_us is None:
             return
 
-        for key in keys:
-            if (row_us := self._find_waiting_since(key)) < AFTER_ALL:
-                self._queue.push(key, row_us)
+        times = {key: self._find_waiting_since(key) for key in keys}
+        self._queue.push({key: row_us for key, row_us in times.items() if row_us < AFTER_ALL})
 
     def pop_due(self, watermark_us: int | None) -> list[str]:
         """Remove and return the keys that have become idle before the watermark."""
@@ -35,12 +34,9 @@ class IdleKeys:
             return []
 
         before_us = watermark_us - self._idle_us
-        due = []
-        for key in self._queue.pop_before(before_us):
-            if self._find_waiting_since(key) < before_us:
-                due.append(key)
-            else:
-                self.update([key])
+        popped = self._queue.pop_before(before_us)
+        due = [key for key in popped if self._find_waiting_since(key) < before_us]
+        self.update({*popped}.difference(due))
         return due
 
     def _find_waiting_since(self, key: str) -> int:

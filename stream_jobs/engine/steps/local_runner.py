@@ -3,22 +3,16 @@
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
-from itertools import chain, islice
 from typing import Any
 
 from edgewater.errors import RejectError
 from stream_jobs.jobs.job import Job
-from stream_jobs.jobs.keyed_state import Row
 from stream_jobs.jobs.outages import allow_waiting
-from stream_jobs.jobs.row_dicts import iter_row_dicts
 from stream_jobs.jobs.work_size import function_time
 
 from .batch_calls import BatchCalls
-from .protocol import JobDescription, KeyOutcome, KeyRun, RunReply, RunRequest, StepDescription, decode_rows
-from .result_tables import encode_results
+from .protocol import JobDescription, RunReply, RunRequest, StepDescription
 from .row_loop import RowLoop
-
-_BATCH_ROWS = 5000
 
 
 def describe_job(job: Job) -> JobDescription:
@@ -65,7 +59,7 @@ class LocalRunner:
         self._batch_calls = {
             step.tables[0]: BatchCalls(step, call_rows_max) for step in job.stateful_steps if step.is_batch
         }
-        self._live: dict[tuple[str, str], Any] = {}
+        self._live: dict[str, dict[str, Any]] = {step_id: {} for step_id in self._steps}
 
     def describe(self) -> JobDescription:
         return self._description
@@ -83,23 +77,4 @@ class LocalRunner:
         return reply
 
     def _run_rows(self, request: RunRequest) -> RunReply:
-        step = self._steps[request.step]
-        table = decode_rows(request.rows)
-        rows = chain.from_iterable(map(iter_row_dicts, table.to_batches(_BATCH_ROWS)))
-        loop = RowLoop(step, table.schema)
-        outcomes = [self._run_key(loop, run, [*islice(rows, len(run.times))]) for run in request.keys]
-
-        results = {}
-        for name in step.tables:
-            if parts := encode_results(name, step.key, loop.outputs, loop.failures):
-                results[name] = parts
-        return RunReply(outcomes, results, loop.failures, loop.warning)
-
-    def _run_key(self, loop: RowLoop, run: KeyRun, rows: list[Row]) -> KeyOutcome:
-        name = (loop.step.tables[0], run.key)
-        if run.is_live and name not in self._live:
-            return KeyOutcome(is_lost=True)
-        outcome = loop.process(run, rows, self._live.pop(name, None))
-        if not outcome.is_lost and outcome.states[-1] is None:
-            self._live[name] = loop.state
-        return outcome
+        return RowLoop(self._steps[request.step], request, self._live[request.step]).run()

@@ -32,50 +32,46 @@ class JobDescription(msgspec.Struct, frozen=True):
     steps: tuple[StepDescription, ...]
 
 
-class KeyRun(msgspec.Struct, array_like=True, gc=False):
-    """The work for one key.
+class KeyPlan(msgspec.Struct, array_like=True, gc=False):
+    """What a key needs besides its rows and its encoded state.
 
     Attributes:
-        key: The values of the key columns, as a JSON array.
-        times: The time of each of the key's rows.
-        state: The encoded state to start from, or None for the initial state.
-        is_live: Start from the object that the key's previous run left in the runner, instead of `state`.
+        cuts: Ascending numbers of the key's rows after which its state is wanted.
         previous_us: The time of the key's previous row.
         is_idle: Whether the idle function has been called since that row.
         ends_idle: Call the idle function after the last row.
-        cuts: Ascending numbers of rows after which the state is wanted.
+        is_live: Start from the object that the key's previous request left in the runner.
         keeps_live: Leave the final state in the runner, instead of encoding it.
     """
 
-    key: str
-    times: list[int] = []
-    state: bytes | None = None
-    is_live: bool = False
+    cuts: list[int] = []
     previous_us: int | None = None
     is_idle: bool = False
     ends_idle: bool = False
-    cuts: list[int] = []
+    is_live: bool = False
     keeps_live: bool = False
 
 
 class RunRequest(msgspec.Struct):
-    """`rows` has the rows of each of `keys` in turn. `step` is a step's id, and `time_column` orders its input."""
+    """The work for some keys of the step with the id `step`, as columns.
+
+    Attributes:
+        rows: The rows of each key in turn.
+        times: The time of each row, which is the value of its `time_column`.
+        keys: The values of each key's columns, as a JSON array.
+        ends: The index after each key's last row.
+        states: The encoded state that each key starts from, or None for the initial one.
+        plans: The plans that differ from the default, by key.
+    """
 
     step: str
     rows: bytes
-    keys: list[KeyRun]
+    times: list[int]
+    keys: list[str]
+    ends: list[int]
+    states: list[bytes | None]
+    plans: dict[str, KeyPlan] = {}
     time_column: str = "ts"
-
-
-class KeyOutcome(msgspec.Struct, array_like=True, gc=False):
-    """The state at each cut, followed by the final state. A state that was not encoded is None.
-
-    `is_lost` means that the live object is gone, or was spoiled by a failing call. The run then has no results, and
-    must be repeated from an encoded state.
-    """
-
-    states: list[bytes | None] = []
-    is_lost: bool = False
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -96,13 +92,22 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 class RunReply(msgspec.Struct):
-    """The outcome of each key, and the results by table, in several parts if their types differ.
+    """The outcome of a request. A state that was not encoded is None.
 
-    `warning` says why a state could not be encoded. `error` says why the request could not be run at all.
-    `seconds` is the time that the function took.
+    Attributes:
+        states: The final state of each key.
+        cut_states: The states at the cuts, by key.
+        lost: The keys whose live object is gone, or was spoiled by a failing call. They have no results, and must be
+            repeated from an encoded state.
+        results: The results by table, in several parts if their types differ.
+        warning: Why a state could not be encoded.
+        error: Why the request could not be run at all.
+        seconds: The time that the function took.
     """
 
-    keys: list[KeyOutcome] = []
+    states: list[bytes | None] = []
+    cut_states: dict[str, list[bytes | None]] = {}
+    lost: set[str] = set()
     results: dict[str, list[bytes]] = {}
     failures: list[Failure] = []
     warning: str = ""

@@ -44,7 +44,7 @@ from stream_jobs.engine.sources.reader import SourceReader
 from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
 from stream_jobs.jobs.state_store import TOMBSTONE
 
-from .backlog import find_backlog, find_history, find_unprocessed_region
+from .backlog import find_backlog, find_unprocessed_region
 from .definitions import find_step_owner, is_edited, list_definitions
 from .feeding import Feeder, Timing
 from .history import UNKNOWN, History
@@ -56,7 +56,7 @@ from .rerun_results import JournaledResults, TableRewrite
 from .results import Difference, Range, conform_results, list_result_keys, name_result_keys
 from .retention import group_slots, list_horizons
 from .state_entries import StateTable, encode_history, load_histories
-from .step_input import StepInput, check_step_input, create_history
+from .step_input import StepInput, check_step_input, create_history, find_or_add_history
 from .step_letters import StepLetters, combine_letter_edits
 from .verification import verify_keys
 
@@ -308,7 +308,7 @@ class Rerun:
         for key, checkpoint in frozen.items():
             histories[key].checkpoints = [replace(checkpoint, stored=None, count=UNKNOWN)]
 
-        find = partial(find_history, source, slots, histories)
+        find = partial(find_or_add_history, step, slots, histories)
         verify_keys(source, clip_region(EVERYTHING, horizon), horizon, histories, find)
         for history in histories.values():
             history.read_from(AFTER_ALL - 1)  # The idle function may be due for a key without rows.

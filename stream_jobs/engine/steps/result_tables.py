@@ -17,7 +17,7 @@ from .protocol import Failure, encode_rows
 _TIMESTAMP = pa.timestamp("us", tz="UTC")
 
 
-class Output(msgspec.Struct):
+class Output(msgspec.Struct, gc=False):
     """A record that a call has returned, with the row, the time and the key's name of that call.
 
     One is made for each result, and a NamedTuple would take much longer to make.

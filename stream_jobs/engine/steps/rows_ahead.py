@@ -5,25 +5,31 @@ rows, and to feed them.
 """
 
 from collections.abc import Mapping
+from itertools import pairwise
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-from lake.transaction_log.regions import AFTER_ALL, Region, Span
+from lake.transaction_log.regions import Region, Span
+
+from .row_labels import KEY, TIME
 
 
 class RowsAhead:
-    """All `rows` of the devices of `span` from its start on, sorted by key and time, with their `keys` and `times`."""
+    """All `rows` of the devices of `span` from its start on, sorted by key and time."""
 
-    def __init__(self, span: Span, rows: pa.Table, keys: list[str], times: list[int]) -> None:
+    def __init__(self, span: Span, rows: pa.Table) -> None:
         self._span = span
+        self.devices = span.devices
         self.rows = rows
-        self._positions = [*zip(keys, times, strict=True)]
 
-    def find_time_ranges(self) -> dict[str, tuple[int, int]]:
-        """Return the times of the first and the last row in the span, by key."""
-        positions = [(key, time) for key, time in self._positions if time < self._span.end]
-        last_times = dict(positions)
-        return {key: (time, last_times[key]) for key, time in reversed(positions)}
+    def find_time_ranges(self, span: Span) -> dict[str, tuple[int, int]]:
+        """Return the times of the first and the last row in `span`, by key. It must have the same devices."""
+        labels = self.rows.select([KEY, TIME]).filter(self._is_between(span.start, span.end))
+        groups = pc.run_end_encode(labels[KEY].combine_chunks())
+        times = labels[TIME].to_pylist()
+        ranges = [(times[start], times[stop - 1]) for start, stop in pairwise([0, *groups.run_ends.to_pylist()])]
+        return dict(zip(groups.values.to_pylist(), ranges, strict=True))
 
     def select(self, region: Region, starts: Mapping[str, int]) -> pa.Table | None:
         """Return the rows in `region` of the keys in `starts` from those times on, or None if some may be missing.
@@ -34,14 +40,13 @@ class RowsAhead:
             return None
         start = min(span.start for span in region)
         end = max(span.end for span in region)
-        indexes = [
-            index
-            for index, (key, time) in enumerate(self._positions)
-            if max(start, starts.get(key, AFTER_ALL)) <= time < end
-        ]
-        if len(indexes) == self.rows.num_rows:
-            return self.rows
-        return self.rows.take(pa.array(indexes, pa.int64()))
+
+        positions = pc.index_in(self.rows[KEY], pa.array([*starts], self.rows[KEY].type))
+        key_starts = pa.array([*starts.values()], pa.int64()).take(positions)  # Other keys get null, and are dropped.
+        return self.rows.filter(pc.and_(self._is_between(start, end), pc.greater_equal(self.rows[TIME], key_starts)))
+
+    def _is_between(self, start: int, end: int) -> pa.ChunkedArray:
+        return pc.and_(pc.greater_equal(self.rows[TIME], start), pc.less(self.rows[TIME], end))
 
     def covers(self, span: Span) -> bool:
         if span.start < self._span.start:

@@ -170,13 +170,15 @@ def load_histories(source: StepInput, states: StateTable, slots: Collection[int]
             continue
 
         history.checkpoints, history.resume = _DECODER.decode(value)
-        history.stored = tuple(item.stored for item in history.checkpoints if item.stored is not None)
-        history.saved_until = history.last
+        for checkpoint in history.checkpoints:
+            history.saved_until = checkpoint.last
+            if checkpoint.stored is not None:
+                history.stored += (checkpoint.stored,)
         history.is_stale = True
         if history.resume is not None:
             history.unread_until = AFTER_ALL
 
-        if (mark := marks.get(f"rewound {key}")) is not None:
+        if marks and (mark := marks.get(f"rewound {key}")) is not None:
             history.saved_until = msgspec.msgpack.decode(mark)
             history.is_marked = True
             history.rewind(history.saved_until + 1, horizon)

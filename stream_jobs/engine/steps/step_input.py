@@ -7,7 +7,7 @@ of a stored step has no `device`, all its rows have the key [null].
 import hashlib
 import json
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from functools import cached_property
 from itertools import pairwise
 
@@ -41,7 +41,7 @@ from .uncommitted_input import can_label, label_rows, select_uncommitted_rows
 from .wide_rows import read_wide_rows
 
 _TIE_COLUMNS = ("device", "epoch", "seq", "row")
-_ROWS_AHEAD_MAX = 5000
+_ROWS_AHEAD_MAX = 50_000
 _QUERY_ROWS_MAX = 250_000
 _parse_json = json.JSONDecoder().raw_decode
 
@@ -79,6 +79,18 @@ def create_history(step: StepDescription, key: str) -> History:
     return History(find_slot(key), None)
 
 
+def find_or_add_history(
+    step: StepDescription, slots: Container[int], histories: dict[str, History], key: str
+) -> History | None:
+    """Return the history of `key`, adding a new one to `histories`. Return None if the key is in another slot."""
+    if (history := histories.get(key)) is None:
+        history = create_history(step, key)
+        if history.slot not in slots:
+            return None
+        histories[key] = history
+    return history
+
+
 def make_relation(name: str, rows: pa.Table) -> Relation:
     return Relation(name, columns_from_schema(rows.schema, name), None, rows=rows)
 
@@ -107,6 +119,7 @@ class StepInput:
         self.slicer = Slicer(snapshot, step.id, self.plan, Progress(), limits)
         self.has_few_new_rows = False
         self._ahead: RowsAhead | None = None
+        self._has_too_many_rows = False
         self._wide_columns = self._list_wide_columns()
         """The columns for `wide_rows.py`. There are none for another input, or once the rows were too many."""
 
@@ -213,11 +226,12 @@ class StepInput:
         _ = self.schema  # This rejects a key that is not a column.
         # The rows of a key without a device can come from any device, so `read()` would need others.
         is_one_range = len(region) == 1 and (region[0].devices is None or self.is_by_device)
-        if is_one_range and (self.has_few_new_rows or self._wide_columns) and (ahead := self._read_ahead(region[0])):
-            return ahead.find_time_ranges()
+        expects_few_rows = self.has_few_new_rows or self._wide_columns or self._ahead is not None
+        if is_one_range and expects_few_rows and (ahead := self.read_ahead(region[0])):
+            return ahead.find_time_ranges(region[0])
 
         select, tables = self._select_wide_labels(region) or (self._select_with(region), {})
-        sql = f'SELECT "{KEY}", min("{TIME}"), max("{TIME}") FROM ({select}) GROUP BY 1'  # noqa: S608
+        sql = f'SELECT "{KEY}", min("{TIME}"), max("{TIME}") FROM ({select}) GROUP BY 1 ORDER BY 2'  # noqa: S608
         keys, firsts, lasts = (column.to_pylist() for column in self._query_shared(sql, **tables).columns)
         return dict(zip(keys, zip(firsts, lasts, strict=True), strict=True))
 
@@ -230,8 +244,13 @@ class StepInput:
             digests.update(dict(zip(rows[0].to_pylist(), rows[1].to_pylist(), strict=True)))
         return dict(digests)
 
-    def _read_ahead(self, span: Span) -> RowsAhead | None:
+    def read_ahead(self, span: Span) -> RowsAhead | None:
         """Read and keep the rows from the start of `span` on. Return None if they are too many."""
+        if self._ahead is not None and self._ahead.covers(span) and self._ahead.devices == span.devices:
+            return self._ahead
+        if self._has_too_many_rows:
+            return None
+
         rows_max = self.slicer.limit_part_rows(_ROWS_AHEAD_MAX)
         onward = Span(span.start, AFTER_ALL, span.devices)
         if self._wide_columns:
@@ -242,8 +261,9 @@ class StepInput:
 
         if rows is None or rows.num_rows > rows_max:
             self._wide_columns = ()
+            self._has_too_many_rows = True
             return None
-        self._ahead = RowsAhead(span, rows, rows[KEY].to_pylist(), rows[TIME].to_pylist())
+        self._ahead = RowsAhead(span, rows)
         return self._ahead
 
     def _read_uncommitted(self, span: Span) -> pa.Table | None:
@@ -275,7 +295,7 @@ class StepInput:
 
         _ = self.schema  # This rejects a key that is not a column.
         (span,) = merge_spans(region, 1)
-        return self._read_ahead(span if self.is_by_device else Span(span.start, span.end))
+        return self.read_ahead(span if self.is_by_device else Span(span.start, span.end))
 
     def _select_wide_labels(self, region: Region) -> tuple[str, dict[str, pa.Table]] | None:
         """Return what `select()` has besides the readings, and its table in memory. See `_read_wide_ahead()`."""

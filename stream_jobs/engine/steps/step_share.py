@@ -13,6 +13,7 @@ object must be discarded.
 import logging
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
+from functools import partial
 
 import pyarrow as pa
 from msgspec.structs import replace
@@ -39,16 +40,17 @@ from stream_jobs.jobs.state_store import StateEntries
 from .backfill import BackfillCounter
 from .definitions import build_earlier_input
 from .ended_keys import find_ended_keys
-from .feeding import Feeder, Part, Timing, find_unread_region, take_next_keys
+from .feeding import Feeder, Part, Timing, find_unread_region
 from .history import UNKNOWN, History
 from .idle_keys import IdleKeys
 from .key_indexes import KeyQueue, KeysByLastRow
 from .protocol import StepRunner
+from .recent_rows import RecentRows
 from .results import conform_results, list_result_keys, plan_results
 from .retention import list_horizons
 from .state_entries import StateTable, encode_history, load_histories, mark_rewound
 from .status import REPORTED_SPANS_MAX, combine_progress
-from .step_input import StepInput, create_history
+from .step_input import StepInput, find_or_add_history
 from .step_letters import StepLetters, combine_letter_edits
 from .uncommitted_results import UncommittedResults
 from .verification import verify_keys
@@ -107,7 +109,7 @@ class StepShare:
         """The keys that have unread rows, by the time at which those begin."""
         self._queue_unread(self.histories)
         self._needs_last_part = False
-        self._unsaved = {key for key, history in self.histories.items() if not history.checkpoints}
+        self._unsaved = {key: history for key, history in self.histories.items() if not history.checkpoints}
         self._unsaved_rows = 0
         self._unsaved_bytes = 0
         """The size of the states of a step with a codec that are encoded, but not stored."""
@@ -118,6 +120,7 @@ class StepShare:
         """The files with uncommitted rows in the last pass. None before the first one."""
         self._seen_rows: dict[str, pa.Table | None] | None = None
         """Those rows, by table."""
+        self._recent_rows = RecentRows()
         self._prepared_horizon = BEFORE_ALL
         self._swept_horizon = BEFORE_ALL
         self._saved_s = self._credited_s = self._fed_s = clock.monotonic_s()
@@ -153,7 +156,7 @@ class StepShare:
             self._find_work(source, retentions)
         horizons = list_horizons(source.plan, retentions, now_us)
 
-        keys = self._take_keys(watermark_us)
+        keys = self._take_keys(source, watermark_us)
         marks = mark_rewound(keys)
         timing = Timing(self._progress.horizon, horizons, now_us, watermark_us)
         report = PassReport(self._feed(source, keys, timing) if keys else Part())
@@ -186,14 +189,12 @@ class StepShare:
         report.has_committed = True
         return report
 
-    def _queue_unread(self, keys: Iterable[str]) -> None:
-        for key in keys:
-            if (resume := self.histories[key].resume) is not None:
-                self._pending.push(key, resume)
+    def _queue_unread(self, keys: Mapping[str, History]) -> None:
+        self._pending.push({key: history.resume for key, history in keys.items() if history.resume is not None})
 
-    def _take_keys(self, watermark_us: int | None) -> dict[str, History]:
+    def _take_keys(self, source: StepInput, watermark_us: int | None) -> dict[str, History]:
         """Return the keys of the next part. `_feed()` queues those again that it does not finish."""
-        keys = take_next_keys(self._pending)
+        keys = self._pending.pop_first(self._feeder.count_part_rows(source)) if self._pending else []
         if not self._pending:
             keys += self._idle_keys.pop_due(watermark_us)
         return {key: self.histories[key] for key in keys}
@@ -238,20 +239,20 @@ class StepShare:
 
     def save(self, source: StepInput, changes: Mapping[str, Replacement], freed: Collection[str] = ()) -> str:
         """Commit `changes`, a checkpoint of each changed key, and the deletion of `freed`. Return a warning, if any."""
-        keys = {key: self.histories[key] for key in self._unsaved}
+        keys = {key: history for key, history in self._unsaved.items() if not history.is_new}
         warning = self._feeder.encode_live_states(source, keys, self._progress.horizon)
         entries: StateEntries = {}
         for key, history in keys.items():
             encode_history(key, history, entries)
-            if history.resume is not None:
-                self._pending.push(key, history.resume)
-            elif not history.checkpoints:
+            if not history.checkpoints and history.resume is None:
                 del self.histories[key]
-                self._by_last_row.update([key])
+        self._queue_unread(keys)  # A key whose live state was lost has been rewound.
 
         progress = replace(self._progress, refreshed_us=self._clock.time_us())
         if self._pending:
-            progress = replace(progress, invalid=(Span(self._pending.first_us, AFTER_ALL),))
+            # The new keys of a backlog have no entries. After a restart, a check of these rows finds them again.
+            unread = Span(self._pending.first_us, AFTER_ALL)
+            progress = replace(progress, invalid=(unread,), provisional=merge_spans((*progress.provisional, unread)))
         self._commit(source.snapshot, changes, entries, dict.fromkeys(self._stored, progress), freed)
 
         if not self._has_many_unsaved_rows:
@@ -314,17 +315,17 @@ class StepShare:
         if self._lower_future_horizon(source, retentions):
             changed = EVERYTHING
             source.has_few_new_rows = False
+            self._recent_rows.clear()
         if (lost := find_lost_horizon(source.plan, retentions)) > self._progress.horizon:
             changed = merge_spans((*changed, *self._skip_expired(source.snapshot, lost, changed)))
+            self._recent_rows.clear()
         horizon = self._progress.horizon
-        if not (changed := clip_region(changed, horizon)):
+        if changed := clip_region(changed, horizon):
+            changed = self._recent_rows.narrow(source, changed, self._progress.provisional)
+        if not changed:
             return
 
-        def find_history(key: str) -> History | None:
-            if key not in self.histories and (history := create_history(self._step, key)).slot in self._stored:
-                self.histories[key] = history
-            return self.histories.get(key)
-
+        find_history = partial(find_or_add_history, self._step, self._stored, self.histories)
         reaching = self._by_last_row.select_from(changed[0].start)
         verification = verify_keys(source, changed, horizon, reaching, find_history, recounts=recounts)
         self._report_ignored(verification.ignored)
@@ -334,7 +335,7 @@ class StepShare:
                     start = max(history.last + 1, changed[0].start)
                     history.read_from(start, start)
                     history.is_stale = True
-                    verification.changed.add(key)
+                    verification.changed[key] = history
 
         self._unsaved |= verification.changed
         self._queue_unread(verification.changed)
@@ -374,6 +375,7 @@ class StepShare:
         self._report_ignored(ignored)
 
         if is_new:
+            self._recent_rows.clear()
             return EVERYTHING
         if appended is not None:
             source.has_few_new_rows = True
@@ -436,7 +438,7 @@ class StepShare:
             for checkpoint in history.checkpoints:
                 if checkpoint.first < horizon <= checkpoint.last:
                     checkpoint.count = UNKNOWN
-                    self._unsaved.add(key)
+                    self._unsaved[key] = history
                     recount.append(Span(horizon, checkpoint.last + 1))
             if history.resume is not None and history.resume < horizon:
                 unread.append(Span(history.resume, horizon))
@@ -458,7 +460,7 @@ class StepShare:
         unread = [span.start for span in clip_region(progress.provisional, progress.horizon)]
         unread.append(self._pending.first_us)
         # A state that only the runner has could be lost, and its rows would then have to be read again.
-        heads = (item for key in self._unsaved for item in self.histories[key].checkpoints[-1:])
+        heads = (item for history in self._unsaved.values() for item in history.checkpoints[-1:])
         unread += [head.first for head in heads if head.is_live]
         if min(unread) < horizon:
             return  # Rows before it may still have to be read.
@@ -470,19 +472,19 @@ class StepShare:
                 if spans_horizon:
                     across.append((key, checkpoint))
 
-        replayable = [key for key, checkpoint in across if checkpoint.first >= progress.horizon]
+        replayable = {key: self.histories[key] for key, checkpoint in across if checkpoint.first >= progress.horizon}
         if replayable and self._prepared_horizon != horizon:
             # Retention is new, or its age has changed. A replay adds the missing checkpoints.
             self._prepared_horizon = horizon
-            for key in replayable:
-                self.histories[key].rewind(horizon, progress.horizon)
+            for history in replayable.values():
+                history.rewind(horizon, progress.horizon)
             self._queue_unread(replayable)
             self._unsaved.update(replayable)
             return
 
         for key, checkpoint in across:
             checkpoint.count = UNKNOWN
-            self._unsaved.add(key)
+            self._unsaved[key] = self.histories[key]
         self._progress = replace(progress, horizon=horizon)
 
     def _free_ended_keys(self) -> Collection[str]:
@@ -496,8 +498,8 @@ class StepShare:
         ends = find_ended_keys(self._step, self.histories, progress.horizon, quiet_us)
         for key in ends:
             del self.histories[key]
-        self._unsaved.difference_update(ends)
-        self._by_last_row.update(ends)
+            self._unsaved.pop(key, None)
+        self._by_last_row.update({})
         self._progress = replace(progress, freed_before=max([progress.freed_before, *ends.values()]))
         return ends
 
@@ -540,7 +542,7 @@ class StepShare:
         return (is_wanted or is_backfill) and self._credit_bytes > 0
 
     def _count_unsaved_bytes(self) -> int:
-        checkpoints = (item for key in self._unsaved for item in self.histories[key].checkpoints)
+        checkpoints = (item for history in self._unsaved.values() for item in history.checkpoints)
         return sum(len(item.state or b"") for item in checkpoints if item.stored is None)
 
     def _defer_commit(

@@ -28,7 +28,7 @@ class _Summary(NamedTuple):
 class Verification:
     """The keys whose history has changed, and the changes that came too late for a key's oldest checkpoint."""
 
-    changed: set[str] = field(default_factory=set)
+    changed: dict[str, History] = field(default_factory=dict)
     ignored: list[Span] = field(default_factory=list)
 
 
@@ -52,7 +52,7 @@ def verify_keys(
         summaries, new_rows = _summarize(source, changed, scanned, histories, suspects)
         if recounts:
             _recount_checkpoints(summaries, suspects)
-            verification.changed.update(suspects)
+            verification.changed |= {key: histories[key] for key in suspects}
         else:
             _compare_checkpoints(summaries, horizon, histories, suspects, verification)
     else:  # All rows are newer than their keys' checkpoints, so none needs a hash.
@@ -61,7 +61,7 @@ def verify_keys(
     for key, (first, latest) in new_rows.items():
         if (history := find_history(key)) is not None:
             history.read_from(first, latest)
-            verification.changed.add(key)
+            verification.changed[key] = history
     return verification
 
 
@@ -112,7 +112,7 @@ def _compare_checkpoints(
             if (summary.rows, summary.hash) == (checkpoint.count, checkpoint.hash):
                 continue
 
-            verification.changed.add(key)
+            verification.changed[key] = histories[key]
             if checkpoint.first >= horizon:
                 _handle_difference(histories[key], checkpoint, summary, horizon)
                 break

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 from stream_jobs.jobs.loader import load_job
-from tests.support.data.keyed_steps import StepHarness, catch_up
+from tests.support.data.keyed_steps import TOTALS, StepHarness, Totals, catch_up
 from tests.support.services.released import released_environment, released_program
 
 JOB = """
@@ -56,11 +56,32 @@ with open_commits("lake") as lake:
     for step in engine.fields()["failing"]:
         print(step["last_error"])
 """
+KILL_THE_RELEASE = """
+import os
+
+from edgewater.system.clock import SystemClock
+from lake.commits import open_commits
+from stream_jobs.engine.registration import register_job
+from stream_jobs.engine.steps import feeding, step_share
+from stream_jobs.engine.steps.local_runner import LocalRunner
+from stream_jobs.engine.steps.step_engine import StepEngine
+from tests.support.data.keyed_steps import Totals
+
+feeding.PART_ROWS = 8
+step_share._BURST_BYTES = 1  # Only the first part gets a checkpoint.
+job = Totals().job
+lake = open_commits("lake")
+register_job(lake, job)
+engine = StepEngine(lake, SystemClock(), LocalRunner(job))
+engine.step()
+engine.step()
+os._exit(0)
+"""
 
 
-def run_release(folder: Path) -> str:
-    environment = os.environ | released_environment(released_program("ce631682"))
-    command = [sys.executable, "-P", "-c", RUN_AS_THE_RELEASE]
+def run_release(folder: Path, commit: str = "ce631682", program: str = RUN_AS_THE_RELEASE) -> str:
+    environment = os.environ | released_environment(released_program(commit))
+    command = [sys.executable, "-P", "-c", program]
     return subprocess.run(command, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
@@ -83,3 +104,20 @@ def test_states_of_the_release_continue(tmp_path: Path) -> None:
             harness.column(f"SELECT seen FROM {table} ORDER BY ts")[-1] for table in ("plain", "counted", "coded")
         ]
         assert newest == ["3 01 [1.0, {7: b'x'}] 900", "Counter({'t': 2, 'u': 1})", "ttu"]
+
+
+def test_step_that_the_release_left_at_a_kill_loses_and_repeats_no_result(tmp_path: Path) -> None:
+    harness = StepHarness(tmp_path / "lake", now=60)
+    with harness.lake:
+        # Three keys have rows throughout, and the last has not begun at the kill.
+        harness.commit([harness.make_rows(minute, device="abc"[minute % 3])[0] for minute in range(30)])
+        harness.send(30, 31, device="d")
+        run_release(tmp_path, "12f93add", KILL_THE_RELEASE)
+        results_at_kill = len(harness.column(TOTALS))
+
+        totals = Totals()
+        catch_up(harness.start(totals.job))
+
+        assert harness.column(TOTALS) == [*range(1, 11)] * 3 + [1, 2]
+        assert len(totals.calls) == 32 - 8  # It continues from the checkpoint, which is behind the results.
+        assert 8 < results_at_kill < 30

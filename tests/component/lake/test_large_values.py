@@ -216,7 +216,7 @@ def test_jobs_read_and_write_large_values_in_small_parts_and_take_a_late_row(
     run_request = LocalRunner.run
 
     def record_request(runner: LocalRunner, request: Any) -> Any:
-        request_rows.append(sum(len(key.times) for key in request.keys))
+        request_rows.append(len(request.times))
         return run_request(runner, request)
 
     monkeypatch.setattr(LocalRunner, "run", record_request)

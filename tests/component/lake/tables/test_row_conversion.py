@@ -22,7 +22,7 @@ from edgewater.errors import RejectError
 from edgewater.testing import JobKit
 from lake.tables.row_conversion import convert_rows
 from stream_jobs.engine.steps.local_runner import LocalRunner
-from stream_jobs.engine.steps.protocol import KeyRun, RunRequest, decode_rows, encode_rows
+from stream_jobs.engine.steps.protocol import RunRequest, decode_rows, encode_rows
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 ROWS = [
@@ -95,7 +95,7 @@ def read_rows(table: pa.Table) -> list[dict[str, Any]]:
 def run_stateful(function: Any, **options: Any) -> dict[str, pa.Table]:
     job = Job("j")
     job.step(stream="readings", key="device", **options or {"table": "out"})(function)
-    request = RunRequest("out", encode_rows(pa.table({"device": ["d"]})), [KeyRun('["d"]', [0])])
+    request = RunRequest("out", encode_rows(pa.table({"device": ["d"]})), [0], ['["d"]'], [1], [None])
     reply = LocalRunner(job).run(request)
     assert not reply.failures
     return {table: decode_rows(part) for table, (part,) in reply.results.items()}
@@ -215,7 +215,7 @@ def test_rows_that_could_be_misread_are_refused_with_the_remedy(rows: Any, messa
 def test_steps_of_both_kinds_refuse_a_pandas_extension_type(column: Any) -> None:
     job = Job("j")
     job.step(stream="readings", table="out", key="device")(lambda row, state: pd.DataFrame({"a": column}))
-    request = RunRequest("out", encode_rows(pa.table({"device": ["d"]})), [KeyRun('["d"]', [0])])
+    request = RunRequest("out", encode_rows(pa.table({"device": ["d"]})), [0], ['["d"]'], [1], [None])
     (stateful,) = LocalRunner(job).run(request).failures
     (stateless,) = run_stateless(lambda rows: pd.DataFrame({"a": column})).dead_letters
     assert stateful.reason == stateless.reason

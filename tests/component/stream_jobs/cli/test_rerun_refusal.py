@@ -138,7 +138,7 @@ def test_step_is_tried_on_a_view_that_is_not_registered_and_gets_each_row_once(s
     real_run = LocalRunner.run
 
     def count_and_run(runner, request):
-        row_counts.extend(len(key.times) for key in request.keys)
+        row_counts.append(len(request.times))
         return real_run(runner, request)
 
     monkeypatch.setattr(LocalRunner, "run", count_and_run)

@@ -95,7 +95,7 @@ def test_job_reports_a_waiting_step_and_its_stop_commits_nothing(lake: Commits, 
 def test_remote_runner_without_its_process_asks_for_a_retry() -> None:
     fields = RunnerServer(LocalRunner(build_changes_job())).fields
     with pytest.raises(RetryError, match="job changes"):
-        RemoteRunner({**fields, "address": f"{fields['address']}-gone"}).run(RunRequest("changes", b"", []))
+        RemoteRunner({**fields, "address": f"{fields['address']}-gone"}).run(RunRequest("changes", b"", [], [], [], []))
 
 
 def test_engine_is_kept_after_an_outage_and_replaced_after_a_bug(monkeypatch: pytest.MonkeyPatch) -> None:

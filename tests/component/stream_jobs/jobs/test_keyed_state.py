@@ -16,7 +16,7 @@ from edgewater.protocol.time_units import datetime_to_us
 from edgewater.testing import JobKit
 from edgewater.text.durations import parse_duration_seconds
 from stream_jobs.engine.steps.local_runner import LocalRunner
-from stream_jobs.engine.steps.protocol import KeyRun, RunReply, RunRequest, decode_rows, encode_rows
+from stream_jobs.engine.steps.protocol import RunReply, RunRequest, decode_rows, encode_rows
 
 FIRST = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -132,12 +132,12 @@ class TestResults:
 def run(made: Job, given: list[dict[str, Any]], state: bytes | None = None) -> tuple[list[dict[str, Any]], Any]:
     """Give rows of one key to the step of `made`. Return its results and its encoded state."""
     times = [datetime_to_us(row["ts"]) for row in given]
-    request = RunRequest("peaks", encode_rows(pa.Table.from_pylist(given)), [KeyRun('["d"]', times, state)])
+    request = RunRequest("peaks", encode_rows(pa.Table.from_pylist(given)), times, ['["d"]'], [len(times)], [state])
     reply = LocalRunner(made).run(msgspec.msgpack.decode(msgspec.msgpack.encode(request), type=RunRequest))
     reply = msgspec.msgpack.decode(msgspec.msgpack.encode(reply), type=RunReply)
     assert not reply.failures
     results = [row for part in reply.results.get("peaks", ()) for row in decode_rows(part).to_pylist()]
-    return results, reply.keys[0].states[-1]
+    return results, reply.states[0]
 
 
 def counted(row: Any, state: Any) -> Any:

@@ -16,7 +16,7 @@ from edgewater import Job
 from edgewater.errors import RetryError
 from edgewater.testing import JobKit
 from stream_jobs.engine.steps.local_runner import LocalRunner
-from stream_jobs.engine.steps.protocol import KeyRun, RunReply, RunRequest, decode_rows, encode_rows
+from stream_jobs.engine.steps.protocol import RunReply, RunRequest, decode_rows, encode_rows
 from stream_jobs.jobs import outages, step_watchdog
 from stream_jobs.jobs.job import StepsOutput, run_steps
 from stream_jobs.jobs.outages import allow_waiting, describe_waiting_steps, is_outage
@@ -124,7 +124,7 @@ def run_counter(service: Service, should_stop: Callable[[], bool] | None, **opti
             service.call()
 
     rows = encode_rows(pa.table({"device": ["d"] * 4, "n": range(4)}))
-    return LocalRunner(job, should_stop).run(RunRequest("out", rows, [KeyRun('["d"]', [0, 1, 2, 3])]))
+    return LocalRunner(job, should_stop).run(RunRequest("out", rows, [0, 1, 2, 3], ['["d"]'], [4], [None]))
 
 
 def list_seen(reply: RunReply) -> list[str]:

@@ -8,7 +8,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import make_dataclass
 from datetime import UTC, datetime, timedelta, timezone
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +20,7 @@ import pytest
 
 from edgewater import Job
 from stream_jobs.engine.steps.local_runner import LocalRunner
-from stream_jobs.engine.steps.protocol import KeyRun, RunReply, RunRequest, decode_rows, encode_rows
+from stream_jobs.engine.steps.protocol import KeyPlan, RunReply, RunRequest, decode_rows, encode_rows
 from stream_jobs.jobs import step_watchdog
 from tests.support.data.keyed_steps import StepHarness, catch_up
 from tests.support.wait import DEADLINE_S
@@ -114,13 +114,13 @@ def run_batch(job: Job, rows: list[dict[str, Any]], states: dict[str, Any], cut_
     """Give `rows` to a new runner, and update the encoded `states`."""
     rows = sorted(rows, key=lambda row: row["device"])
     counts = Counter(row["device"] for row in rows)
-    runs = [
-        KeyRun(key, [0] * count, states.get(key), cuts=[] if cut_at is None else [cut_at % count])
-        for key, count in counts.items()
-    ]
-    reply = LocalRunner(job).run(RunRequest("out", encode_rows(pa.Table.from_pylist(rows)), runs))
+    plans = {} if cut_at is None else {key: KeyPlan([cut_at % count]) for key, count in counts.items()}
+    content = encode_rows(pa.Table.from_pylist(rows))
+    ends = [*accumulate(counts.values())]
+    request = RunRequest("out", content, [0] * len(rows), [*counts], ends, [*map(states.get, counts)], plans)
+    reply = LocalRunner(job).run(request)
     assert not reply.error
-    states.update((key, outcome.states[-1]) for key, outcome in zip(counts, reply.keys, strict=True))
+    states.update(zip(counts, reply.states, strict=True))
     return reply
 
 
