@@ -71,12 +71,14 @@ def list_warnings(stack):
 
 def test_appended_rows_are_not_searched_for_deletions_but_the_row_that_they_replace_is(tmp_path, monkeypatch):
     stack = AlarmSetup(tmp_path, EXPORT)
+    stack.process.run_once()  # The first pass commits, and would store the row's offer beside its outcome.
     with monkeypatch.context() as patch:
         patch.delattr(RowQueries, "find_ends")
         patch.delattr(KeyQueries, "find_left_keys")
         export(stack, ("a", 1, 3))
     assert read_copy(stack, "stock") == [1]
 
+    restart(stack)  # Its commit leaves only one record of the row.
     export(stack, ("a", 2, 4), ("a", 3, 2))
     assert read_copy(stack, "stock") == [2, 3]
 
