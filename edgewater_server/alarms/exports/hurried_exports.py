@@ -4,10 +4,12 @@ Limits: as with thresholds, a worker follows the settings of its own host. An ob
 """
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
+from edgewater.status.periodic import PeriodicCheck
 from edgewater_server.alarms.definition.config_types import ResultExport
+from lake.commits import Commits
 from lake.derived.catalog_listing import list_entries
 from lake.snapshots.catalog import CatalogEntry
 from lake.snapshots.internal_snapshot import InternalSnapshot
@@ -20,6 +22,8 @@ from stream_jobs.jobs.source_gaps import list_input_streams
 from .export_source import waits_for_refresh
 
 _log = logging.getLogger("edgewater.alarms")
+
+_STANDBY_INTERVAL_S = 2.0
 
 
 class HurriedExports:
@@ -51,6 +55,32 @@ class HurriedExports:
             _log.debug("%s does not exist, so there is no worker", self._run_dir)
         except OSError as error:
             _log.warning("exports may be a few seconds late: the workers cannot learn of them: %s", error)
+
+
+class StandbyHurriedPaths(PeriodicCheck):
+    """Keeps the file up to date while the service stands by, because the owner reaches only its own host's workers."""
+
+    def __init__(
+        self,
+        directory: Path,
+        lake: Commits,
+        get_results: Callable[[], Iterable[ResultExport]],
+        is_standby: Callable[[], bool],
+    ) -> None:
+        super().__init__("tell the workers of the hurried exports", _STANDBY_INTERVAL_S, _log)
+        self._directory = directory
+        self._lake = lake
+        self._get_results = get_results
+        self._is_standby = is_standby
+        self._exports: HurriedExports | None = None
+
+    def _check_once(self) -> None:
+        if not self._is_standby():
+            self._exports = None  # The owner's loop replaces the file.
+            return
+
+        self._exports = self._exports or HurriedExports(self._directory, self._lake.location)
+        self._exports.update(self._lake.snapshot(held=False), self._get_results())
 
 
 def find_hurried_paths(snapshot: InternalSnapshot, exported: Iterable[str]) -> HurriedPaths:

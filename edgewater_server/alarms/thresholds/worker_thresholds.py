@@ -13,7 +13,6 @@ from edgewater.status.periodic import PeriodicCheck
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
 from edgewater_server.alarms.definition.controls import Control
-from edgewater_server.alarms.exports.hurried_exports import HurriedExports
 from lake.commits import Commits
 from lake.devices.reading_settings import list_setting_keys
 from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, read_registry
@@ -25,7 +24,7 @@ _STANDBY_INTERVAL_S = 2.0
 
 
 class StandbyThresholds(PeriodicCheck):
-    """Shares the thresholds and hurried paths while the service stands by. The owner reaches only its own workers."""
+    """Shares the thresholds while the service stands by, because the owner reaches only its own host's workers."""
 
     def __init__(
         self, directory: Path, lake: Commits, get_rules: Callable[[], AlarmConfig], is_standby: Callable[[], bool]
@@ -36,18 +35,14 @@ class StandbyThresholds(PeriodicCheck):
         self._get_rules = get_rules
         self._is_standby = is_standby
         self._shared_inputs: object = None
-        self._hurried: HurriedExports | None = None
 
     def _check_once(self) -> None:
         if not self._is_standby():
-            self._shared_inputs = self._hurried = None  # The owner's loop replaces the files.
+            self._shared_inputs = None  # The owner's loop replaces the file.
             return
 
         rules = self._get_rules()
         snapshot = self._lake.snapshot(held=False)
-        self._hurried = self._hurried or HurriedExports(self._directory, self._lake.location)
-        self._hurried.update(snapshot, rules.results)
-
         inputs = rules, get_registry_version(snapshot)
         if inputs != self._shared_inputs:
             registry = read_registry(snapshot)

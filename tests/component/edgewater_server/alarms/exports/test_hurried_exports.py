@@ -8,7 +8,7 @@ import pytest
 from edgewater import Job
 from edgewater_server.alarms.exports import destination_export
 from edgewater_server.alarms.exports.export_source import read_version
-from edgewater_server.alarms.exports.hurried_exports import HurriedExports, find_hurried_paths
+from edgewater_server.alarms.exports.hurried_exports import HurriedExports, StandbyHurriedPaths, find_hurried_paths
 from edgewater_server.alarms.exports.row_queries import RowQueries
 from lake.tables.staging import PositionUpdate
 from stream_jobs.engine.registration import register_job
@@ -87,6 +87,12 @@ def test_only_the_ways_from_kafka_to_an_export_are_hurried(tmp_path):
     for location, tables in (("s3://plant/lake", set()), ("lake", {"orders"})):
         HurriedExports(tmp_path, location).update(site.lake.snapshot(), site.process.rules.results)
         assert site.read_paths().tables == tables
+
+
+def test_standby_hurries_the_workers_of_its_own_host(tmp_path):
+    site = Site(tmp_path, "readings")
+    StandbyHurriedPaths(tmp_path, site.lake, lambda: site.process.rules.results, lambda: True).check()
+    assert site.read_paths().mappings == {DEFAULT_JOB: {"shop"}}
 
 
 def test_export_of_sensors_readings_is_not_hurried(tmp_path):
