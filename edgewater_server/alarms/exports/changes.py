@@ -94,7 +94,7 @@ class ChangeScanner:
         if is_continued:
             return Changes(rows, outdated, refusals, is_complete=False)
         offered = rows if queries.source.can_end else None
-        deletions = self.left.find(queries, key, limit, offered, has_only_grown=self.unsent.has_only_grown)
+        deletions = self.left.find(queries, key, limit, offered, appended=self.unsent.appended)
         if self.left.has_more:
             self.unsent.forget_rows_ahead()
             return Changes(deletions=deletions, is_complete=False)

@@ -16,7 +16,7 @@ from lake.snapshots.catalog import find_owners, list_upstream_names
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Region, Span, clip_region, merge_spans
 
-from .export_source import NO_TIME_US, find_query
+from .export_source import NO_TIME_US, ExportSource, find_query
 
 
 def find_expired_before_us(snapshot: InternalSnapshot, table: str) -> int:
@@ -85,9 +85,12 @@ def _is_built(snapshot: InternalSnapshot, reader: Reader) -> bool:
     return not find_refusal(plan, progress, read_retentions(snapshot.progress, plan.tables))
 
 
-def have_steps_passed(snapshot: InternalSnapshot, table: str, transaction: int) -> bool:
-    """Return True if the derived tables that feed `table` have read all rows that existed at `transaction`."""
-    for reader in _list_readers(snapshot, table):
+def have_steps_passed(source: ExportSource, transaction: int) -> bool:
+    """Return True if the derived tables that feed `source` have read all rows that existed at `transaction`."""
+    snapshot = source.snapshot
+    for reader in _list_readers(snapshot, source.table):
+        if source.is_merged and reader.entry.name == source.table:
+            continue  # Like a view, it is as current as its inputs.
         for progress in reader.slots:
             if progress.processed > transaction:
                 continue

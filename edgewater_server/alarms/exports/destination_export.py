@@ -157,7 +157,7 @@ class DestinationExport:
         if not self.problem:
             self._advance_times(changes.rows, is_complete, now.timestamp())
         self._scanned_version = self.scanner.get_version(snapshot) if is_complete else None
-        if is_complete and (self.problem or not self.unsent.is_appended):
+        if is_complete and (self.problem or self.unsent.appended is None):
             self._due_s = started_s + compute_period_s(self._clock.monotonic_s() - started_s)
         self._queue(changes, messages, now)
         if not self.waiting_rows:

@@ -105,21 +105,22 @@ class LeftRows:
         limit: int,
         offered: pa.Table | None = None,
         *,
-        has_only_grown: bool = False,
+        appended: Region | None = None,
     ) -> list[DueDeletion]:
         """Return the deletions of up to `limit` keys. Those of the previous call must be finished.
 
         `offered` has the rows that were just read from the same snapshot, and that have got an offer each.
-        `has_only_grown` says that no row has left the table since the previous call.
+        With `appended`, the table has changed only there since the previous call, through further uncommitted rows.
         """
         source, state = queries.source, self.state
         snapshot = source.snapshot
         self.has_more = False
-        self._note_changes(source)
+        self._note_changes(source, appended)
         doubtful = self._update_doubtful(source)
 
         # Only a transaction, or the end of the doubt, can make a deletion possible that had to wait.
         checked, self._checked = self._checked, (snapshot.transaction, bool(doubtful))
+        has_only_grown = appended is not None and not source.is_merged
         if has_only_grown and checked == self._checked and not state.due:
             return []
 
@@ -145,7 +146,7 @@ class LeftRows:
         state.unchecked = waiting if waiting and queries.has_keys(waiting) else ()
         return self._find_due(queries, key, condition, limit)
 
-    def _note_changes(self, source: ExportSource) -> None:
+    def _note_changes(self, source: ExportSource, appended: Region | None) -> None:
         snapshot, state = source.snapshot, self.state
         since = state.transaction if state.transaction is not None and state.transaction <= snapshot.transaction else 0
         is_erased = snapshot.progress.get_transaction(*TOMBSTONES_POSITION) > since
@@ -154,7 +155,9 @@ class LeftRows:
         else:
             journal = snapshot.journal if source.can_end else snapshot.deletions
             changes = convert_changes(source, journal.find_changes(snapshot.get_source(source.table), since))
-        if source.can_end:
+        if source.is_merged and appended is not None:
+            changes += convert_changes(source, appended)
+        elif source.can_end:
             changes += convert_changes(source, source.provisional) + self._doubtful
 
         state.unchecked = merge_spans((*state.unchecked, *changes))
@@ -174,7 +177,7 @@ class LeftRows:
             self._replayed_at = None
         elif self._replayed_at is None:
             self._replayed_at = snapshot.transaction
-        if self._replayed_at is not None and guards.have_steps_passed(snapshot, source.table, self._replayed_at):
+        if self._replayed_at is not None and guards.have_steps_passed(source, self._replayed_at):
             doubtful = ()
             self._replayed_at = None
 

@@ -74,8 +74,7 @@ class UnsentRows:
         backlog: The number of unsent rows at the last scan, including those that it has returned. While a long
             backlog is sent, the rows that arrive are not counted yet.
         is_complete: Whether the last scan has returned all unsent rows of its snapshot.
-        is_appended: Whether its table had only got further uncommitted rows, so that it has read only those.
-        has_only_grown: Whether those have replaced no other rows, which they can in a stored query.
+        appended: The region of the further uncommitted rows, if they were the only change before that scan.
         order_column: The timestamp column by which the last scan has sorted its rows.
         advice: Why retention changes the results of an exported view, or "".
     """
@@ -100,8 +99,7 @@ class UnsentRows:
         self.checkpoint = checkpoint
         self.backlog = 0
         self.is_complete = False
-        self.is_appended = False
-        self.has_only_grown = False
+        self.appended: Region | None = None
         self.order_column: str | None = None
         self.advice = ""
 
@@ -155,7 +153,8 @@ class UnsentRows:
             self._adopted_scope = None
         self._scanned_transaction = snapshot.transaction
 
-        self.is_complete = self.is_appended = self.has_only_grown = False
+        self.is_complete = False
+        self.appended = None
         if not self._ahead.num_rows:
             most = limit_rows_by_bytes(snapshot, self._result.table, _SCANS_AHEAD * limit, _AHEAD_BYTES_MAX)
             self._read_ahead(queries, max(limit, most), now_us)
@@ -210,8 +209,7 @@ class UnsentRows:
 
         checkpoint = self._resume(source, now_us)
         appended = scanned.find_new_region(source) if scanned and checkpoint is self.checkpoint else None
-        self.is_appended = appended is not None
-        self.has_only_grown = self.is_appended and not source.is_merged
+        self.appended = appended
         region, provisional = self._find_region(source, checkpoint, appended)
         sent_region = _choose_sent_region(region, checkpoint)
         if not region:
@@ -260,7 +258,7 @@ class UnsentRows:
 
     def _find_rows(self, queries: RowQueries, region: Region, sent_region: Region, limit: int) -> pa.Table:
         rows = queries.find_unsent(region, sent_region, limit)
-        if self.has_only_grown and self._result.deletions:
+        if self.appended is not None and not queries.source.is_merged and self._result.deletions:
             return rows  # Rows that left before the last scan are ended by `left_rows.py`.
         if rows.num_rows and queries.source.can_end and self.end_records(queries, rows[TIME_COLUMN]):
             return queries.find_unsent(region, sent_region, limit)

@@ -164,6 +164,16 @@ def test_pause_stays_for_uncommitted_rows_without_a_time(tmp_path):
     assert list_sent(site) == [1, 2]
 
 
+def test_result_that_an_uncommitted_row_corrects_is_deleted_before_the_refresh(tmp_path):
+    site = Site(tmp_path, "made")
+    following = "lead(value) OVER (PARTITION BY device ORDER BY ts)"
+    site.define(f"SELECT ts, device, coalesce({following}, 0) AS value FROM readings", stored=True)
+    for value in (2, 3, 4):
+        site.hold(value)
+        site.process.run_once()
+    assert read_copy(site, "value") == [0, 2, 3, 4]
+
+
 def start_step(site, chance=0.0):
     """Return an engine whose step copies the values, and adds `chance` to them."""
     job = Job("shop")
