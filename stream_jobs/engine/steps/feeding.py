@@ -24,6 +24,7 @@ from .step_input import StepInput
 
 PART_ROWS = 50_000
 """A part has at most this many rows, unless more have the same time. That of a slow function has fewer."""
+_PART_KEYS_MIN = 5000
 _FIRST_REQUEST_ROWS_MAX = 2000
 _REQUEST_KEYS_MAX = 10_000
 _CODEC_REQUEST_KEYS_MAX = 8
@@ -76,9 +77,10 @@ class Feeder:
         self._cuts: list[int] = []
         self._size = WorkSize()
 
-    def count_part_rows(self, source: StepInput) -> int:
-        """Return how many rows the next part may have."""
-        return min(source.slicer.limit_part_rows(PART_ROWS), self._size.rows)
+    @property
+    def part_keys(self) -> int:
+        """How many keys are enough to fill the next part. Some may have no rows, as after a deletion."""
+        return min(PART_ROWS, max(self._size.rows, _PART_KEYS_MIN))
 
     def feed(self, source: StepInput, keys: Mapping[str, History], timing: Timing, limit: int = AFTER_ALL) -> Part:
         """Process the earliest unread rows of `keys`, and call the idle function where that is due.
@@ -104,9 +106,8 @@ class Feeder:
         for first, request, reply in self._run(source, work, keys, part):
             if not part.is_last and reply.warning and _lacks_state(request, reply):
                 raise RejectError(part.warning)  # A backfill cannot go on without its checkpoints.
-            _apply_reply(
-                source.step, request, reply, work.hashes[first : first + len(request.times)], keys, end, timing, part
-            )
+            hashes = work.hashes[first : first + len(request.times)]
+            _apply_reply(source.step, request, reply, hashes, keys, end, timing, part)
 
         is_indivisible = part.rows > 0 and part.rows == work.ends[0] and work.times[0] == work.times[part.rows - 1]
         self._size.record(part.rows, part.seconds, is_indivisible=is_indivisible)
@@ -137,7 +138,7 @@ class Feeder:
             self._cuts = _find_part_ends(source, region)
 
         end = min(self._cuts[0], limit) if self._cuts else limit
-        rows_max = self.count_part_rows(source)
+        rows_max = min(source.slicer.limit_part_rows(PART_ROWS), self._size.rows)
         rows = source.read(clip_region(region, end=end), starts, rows_max + 1)
         if rows.num_rows <= rows_max:
             return rows, end

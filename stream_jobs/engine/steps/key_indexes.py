@@ -73,10 +73,17 @@ class KeyQueue:
         return keys
 
     def pop_first(self, count: int) -> list[str]:
-        """Remove and return the first `count` keys, and all that have the same time as the last of them."""
+        """Remove and return the first `count` keys, and all that have the same time as the last of them.
+
+        The keys of the earliest time count as one. They are those that the last part has not finished, and if they
+        filled the count, the next part would end at the first row of any other key.
+        """
         if len(self._times) > count:
-            keys = self.pop_before(AFTER_ALL + 1, count - 1)
-            return keys + self.pop_before(self.first_us + 1)
+            keys = self.pop_before(self.first_us + 1)
+            if count > 1:
+                keys += self.pop_before(AFTER_ALL + 1, count - 2)
+                keys += self.pop_before(self.first_us + 1)
+            return keys
 
         keys = [*self._times]
         self._times.clear()

@@ -156,7 +156,7 @@ class StepShare:
             self._find_work(source, retentions)
         horizons = list_horizons(source.plan, retentions, now_us)
 
-        keys = self._take_keys(source, watermark_us)
+        keys = self._take_keys(watermark_us)
         marks = mark_rewound(keys)
         timing = Timing(self._progress.horizon, horizons, now_us, watermark_us)
         report = PassReport(self._feed(source, keys, timing) if keys else Part())
@@ -192,9 +192,9 @@ class StepShare:
     def _queue_unread(self, keys: Mapping[str, History]) -> None:
         self._pending.push({key: history.resume for key, history in keys.items() if history.resume is not None})
 
-    def _take_keys(self, source: StepInput, watermark_us: int | None) -> dict[str, History]:
+    def _take_keys(self, watermark_us: int | None) -> dict[str, History]:
         """Return the keys of the next part. `_feed()` queues those again that it does not finish."""
-        keys = self._pending.pop_first(self._feeder.count_part_rows(source)) if self._pending else []
+        keys = self._pending.pop_first(self._feeder.part_keys)
         if not self._pending:
             keys += self._idle_keys.pop_due(watermark_us)
         return {key: self.histories[key] for key in keys}

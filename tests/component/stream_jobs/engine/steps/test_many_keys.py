@@ -41,6 +41,15 @@ def test_part_of_a_backlog_concerns_only_the_keys_with_rows_in_it(harness, monke
     assert sum(key_counts) <= 2 * KEYS
 
 
+def test_parts_stay_full_while_more_keys_are_unfinished_than_a_part_has_rows(harness, monkeypatch):
+    monkeypatch.setattr(feeding, "PART_ROWS", 20)
+    harness.commit([harness.make_rows(number, device=f"d{number % 60}")[0] for number in range(120)])
+    engine = harness.start(Totals().job)
+
+    assert any(not engine.step() for _ in range(12))
+    assert harness.column(TOTALS) == [1.0, 2.0] * 60
+
+
 def test_new_row_is_not_compared_with_the_keys_that_ended_before_it(harness, monkeypatch):
     send_one_row_for_each_key(harness)
     engine = harness.start(Totals().job)
@@ -69,7 +78,9 @@ def test_queue_gives_the_keys_of_interleaved_pushes_in_the_order_of_their_earlie
         model |= {key: min(time, model.get(key, time)) for key, time in times.items()}
 
         count = chance.randint(1, 5)
-        last = max(sorted(model.values())[:count], default=0)
+        first = min(model.values(), default=0)
+        last = max([first, *sorted(time for time in model.values() if time > first)[: count - 1]])
+        last = max(model.values(), default=0) if len(model) <= count else last
         assert sorted(queue.pop_first(count)) == sorted(key for key, time in model.items() if time <= last)
         model = {key: time for key, time in model.items() if time > last}
 
