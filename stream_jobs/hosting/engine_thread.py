@@ -68,9 +68,15 @@ class EngineThread[E: _Engine]:
         self._waiter.wake()
 
     def join(self, deadline_s: float) -> bool:
-        """Wait for the thread until the monotonic time `deadline_s`, and return True if it has ended."""
+        """Wait for the thread until the monotonic time `deadline_s`. Return True if it has ended, and warn if not."""
         self._thread.join(max(0.0, deadline_s - time.monotonic()))
-        return not self._thread.is_alive()
+        if is_running := self._thread.is_alive():
+            _log.warning(
+                "%s: stopping before the work in progress is stored; nothing is lost, but the next start processes "
+                "the rows since the last checkpoint again, so functions may be called twice for them",
+                self._thread.name,
+            )
+        return not is_running
 
     def _run(self) -> None:
         backoff = Backoff(INTERVAL_S, _RETRY_MAX_S)

@@ -109,6 +109,19 @@ def test_engine_is_kept_after_an_outage_and_replaced_after_a_bug(monkeypatch: py
     assert (broken.step.call_count, sound.slots, finished) == (2, [3], [sound])
 
 
+def test_a_stop_that_cannot_wait_for_the_last_checkpoint_says_what_follows(caplog: pytest.LogCaptureFixture) -> None:
+    engine, is_saved = Mock(), threading.Event()
+    engine.step.return_value = False
+    thread = engine_thread.EngineThread("slow", lambda: engine, lambda: [3], lambda _: is_saved.wait(DEADLINE_S))
+    until(lambda: engine.step.called)
+    thread.stop()
+
+    assert not thread.join(time.monotonic())
+    is_saved.set()
+    assert thread.join(time.monotonic() + DEADLINE_S)
+    assert caplog.text.count("the next start processes the rows since the last checkpoint again") == 1
+
+
 def test_new_rows_and_a_stop_end_the_pause_of_steps(lake: Commits, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(engine_thread, "INTERVAL_S", 10 * DEADLINE_S)
     monkeypatch.setattr(host, "compute_period_s", lambda *_: 0.0)
