@@ -1,11 +1,11 @@
-"""The latest rows of a step's input, read once in a pass and used twice.
+"""The latest rows of a step's input, read once and used several times.
 
 With little traffic, a query costs the same whatever it reads. So one query serves both to find the keys that have new
-rows, and to feed them.
+rows, and to feed them. A burst is fed from it in several parts.
 """
 
 from collections.abc import Mapping
-from itertools import pairwise
+from typing import NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -13,6 +13,29 @@ import pyarrow.compute as pc
 from lake.transaction_log.regions import Region, Span
 
 from .row_labels import KEY, TIME
+
+TimeRanges = dict[str, tuple[int, int]]
+"""The times of the first and the last of some rows, by key."""
+
+
+def find_time_ranges(labels: pa.Table) -> TimeRanges:
+    """Return the ranges of rows that are sorted by key and time."""
+    if not labels.num_rows:
+        return {}
+
+    groups = pc.run_end_encode(labels[KEY].combine_chunks())
+    starts = pa.concat_arrays([pa.array([0], groups.run_ends.type), groups.run_ends[:-1]])
+    firsts = labels[TIME].take(starts)
+    lasts = labels[TIME].take(pc.subtract(groups.run_ends, 1))
+    # Keys are queued and fed in the order of time. Objects that are created in that order lie together in memory.
+    order = pc.sort_indices(firsts)
+    keys, firsts, lasts = (column.take(order).to_pylist() for column in (groups.values, firsts, lasts))
+    return dict(zip(keys, zip(firsts, lasts, strict=True), strict=True))
+
+
+def select_earliest(rows: pa.Table, count: int) -> pa.Table:
+    """Return the `count` earliest of `rows`, in their order."""
+    return rows if rows.num_rows <= count else rows.take(pc.sort_indices(rows[TIME])[:count].sort())
 
 
 class RowsAhead:
@@ -23,13 +46,9 @@ class RowsAhead:
         self.devices = span.devices
         self.rows = rows
 
-    def find_time_ranges(self, span: Span) -> dict[str, tuple[int, int]]:
+    def find_time_ranges(self, span: Span) -> TimeRanges:
         """Return the times of the first and the last row in `span`, by key. It must have the same devices."""
-        labels = self.rows.select([KEY, TIME]).filter(self._is_between(span.start, span.end))
-        groups = pc.run_end_encode(labels[KEY].combine_chunks())
-        times = labels[TIME].to_pylist()
-        ranges = [(times[start], times[stop - 1]) for start, stop in pairwise([0, *groups.run_ends.to_pylist()])]
-        return dict(zip(groups.values.to_pylist(), ranges, strict=True))
+        return find_time_ranges(self.rows.select([KEY, TIME]).filter(self._is_between(span.start, span.end)))
 
     def select(self, region: Region, starts: Mapping[str, int]) -> pa.Table | None:
         """Return the rows in `region` of the keys in `starts` from those times on, or None if some may be missing.
@@ -54,3 +73,10 @@ class RowsAhead:
         if self._span.devices is None:
             return True  # The rows of all devices were read.
         return span.devices is not None and set(span.devices).issubset(self._span.devices)
+
+
+class KeptRows(NamedTuple):
+    """Rows that a later pass can use if its input has the same `version`."""
+
+    version: object
+    rows: RowsAhead

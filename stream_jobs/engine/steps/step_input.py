@@ -35,13 +35,13 @@ from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Region, Span, cl
 from .history import HASH_MODULUS, History
 from .protocol import StepDescription, encode_rows
 from .row_labels import HASH, KEY, TIME, finish_hash, hash_columns, name_key
-from .rows_ahead import RowsAhead
+from .rows_ahead import KeptRows, RowsAhead, select_earliest
 from .shared_reads import SharedReads
 from .uncommitted_input import can_label, label_rows, select_uncommitted_rows
 from .wide_rows import read_wide_rows
 
 _TIE_COLUMNS = ("device", "epoch", "seq", "row")
-_ROWS_AHEAD_MAX = 50_000
+_ROWS_AHEAD_MAX = 200_000
 _QUERY_ROWS_MAX = 250_000
 _parse_json = json.JSONDecoder().raw_decode
 
@@ -182,23 +182,35 @@ class StepInput:
         """Like `query()`, but take the result of another step that has asked the same of the same rows."""
         return self._share(lambda: self.query(sql, **tables), sql, *tables.values())
 
+    @cached_property
+    def _version(self) -> object:
+        """A value that changes with the rows. The snapshot's number would also change with each step's results."""
+        tables = self.plan.tables
+        versions = [*map(self.snapshot.versions.get, tables)]  # That of `devices` is in the definition.
+        return self.definition, versions, self.snapshot.list_uncommitted_files(*tables), self.limits
+
+    def keep_rows_ahead(self) -> KeptRows | None:
+        """Return what has been read ahead, for the next part of a backlog."""
+        return None if self._ahead is None else KeptRows(self._version, self._ahead)
+
+    def reuse_rows_ahead(self, kept: KeptRows | None) -> None:
+        if kept is not None and kept.version == self._version:
+            self._ahead = kept.rows
+
     def _share(self, read: Callable[[], pa.Table], request: str, *tables: pa.Table) -> pa.Table:
         if self._reads is None:
             return read()
 
-        # The version of `devices` is in the definition. The snapshot's number would change with each step's results.
-        versions = [*map(self.snapshot.versions.get, self.plan.tables)]
-        question = (
-            request,
-            self.definition,
-            versions,
-            self.snapshot.list_uncommitted_files(*self.plan.tables),
-            self.limits,
-        )
-        digest = hashlib.sha256(repr(question).encode())
+        digest = hashlib.sha256(repr((request, self._version)).encode())
         for rows in tables:
             digest.update(encode_rows(rows))
         return self._reads.read(digest.digest(), read)
+
+    def expects_few_rows(self, span: Span) -> bool:
+        """Return True if `read_ahead()` is likely to succeed."""
+        if self.has_few_new_rows:
+            return True
+        return evaluation.estimate_stored_rows(self.slicer, (span,)) <= self.slicer.limit_part_rows(_ROWS_AHEAD_MAX)
 
     def is_long(self, region: Region) -> bool:
         """Return True if one query should not read all of `region`. A view needs memory for each row that it groups."""
@@ -306,17 +318,22 @@ class StepInput:
         select = f"""FROM "edgewater labels" WHERE {region_condition(region, "ts", "device")}"""
         return select, {"labels": labels}
 
-    def summarize(self, changed: Region, scanned: Region, ranges: Sequence[tuple[str, int, int, bool]]) -> pa.Table:
+    def summarize(
+        self, changed: Region, scanned: Region, ranges: Sequence[tuple[str, int, int, bool]], *, has_all_keys: bool
+    ) -> pa.Table:
         """Summarize the rows in `scanned` for each of the `ranges`: (key, low, last, whether ties are wanted).
 
         The columns are key, last, count, hash, the earliest and the latest time, and the hashes of the rows at `last`.
-        Rows in `changed` that are outside the ranges are summarized by key, with a null `last`.
+        Rows in `changed` that are outside the ranges are summarized by key, with a null `last`. Without
+        `has_all_keys`, only the keys of `ranges` are.
         """
         types = {"key": pa.string(), "low": pa.int64(), "last": pa.int64(), "has_ties": pa.bool_()}
         columns = [*zip(*sorted(ranges), strict=True)] or [()] * len(types)
         bounds = pa.table(columns, pa.schema({f"edgewater_{name}_": kind for name, kind in types.items()}))
 
         select, tables = self._select_wide_labels(scanned) or (self.select(scanned), {})
+        if not has_all_keys:
+            select = f'FROM ({select}) SEMI JOIN "edgewater ranges" ON "{KEY}" = edgewater_key_'
         sql = f"""SELECT "{KEY}", edgewater_last_, count(*), (sum("{HASH}") % {HASH_MODULUS})::BIGINT,
                 min("{TIME}"), max("{TIME}"),
                 list("{HASH}" ORDER BY {self._order_ties()}) FILTER (edgewater_has_ties_ AND "{TIME}" = edgewater_last_)
@@ -335,8 +352,8 @@ class StepInput:
             self._read_wide_ahead(region)
 
         selected = None if self._ahead is None else self._ahead.select(region, starts)
-        if selected is not None and (rows_max is None or selected.num_rows <= rows_max):
-            return selected
+        if selected is not None:
+            return selected if rows_max is None else select_earliest(selected, rows_max)
 
         bounds = pa.table({"key": pa.array([*starts], pa.string()), "start": pa.array([*starts.values()], pa.int64())})
         rows = f"""FROM ({self.select(region)}) input SEMI JOIN "edgewater starts" starts

@@ -15,56 +15,45 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
-import pyarrow as pa
 from msgspec.structs import replace
 
 from edgewater.errors import RejectError
-from edgewater.limits import KIB, MIB
 from edgewater.protocol.streams import DEAD_LETTERS
 from edgewater.system.clock import Clock
 from lake.commits import Commits
-from lake.derived.frozen_results import find_excluded_before, find_unapplied_changes, has_results
-from lake.derived.future_horizons import find_reopening_range, lower_horizon
+from lake.derived.frozen_results import find_excluded_before
 from lake.derived.horizons import find_keep_from, find_lost_horizon
 from lake.derived.readers import is_input_backfilling
-from lake.derived.slicing import find_appended_region, find_uncommitted_region
 from lake.refresh.replacement import Replacement, commit_replacements
 from lake.snapshots.catalog import find_reader_kinds
 from lake.snapshots.internal_snapshot import InternalSnapshot
-from lake.snapshots.progress import REFRESH, SLOTS, Progress, Retention
+from lake.snapshots.progress import REFRESH, Progress, Retention
 from lake.tables.schema import JOB_MEMORY
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Region, Span, clip_region, merge_spans
-from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
 from stream_jobs.jobs.state_store import StateEntries
 
 from .backfill import BackfillCounter
+from .checkpoint_budget import CheckpointBudget
 from .definitions import build_earlier_input
 from .ended_keys import find_ended_keys
 from .feeding import Feeder, Part, Timing, find_unread_region
+from .frozen_states import lower_future_horizon, note_unapplied_changes
 from .history import UNKNOWN, History
 from .idle_keys import IdleKeys
+from .input_changes import InputChanges, add_ignored
 from .key_indexes import KeyQueue, KeysByLastRow
 from .protocol import StepRunner
-from .recent_rows import RecentRows
 from .results import conform_results, list_result_keys, plan_results
 from .retention import list_horizons
+from .rows_ahead import KeptRows
 from .state_entries import StateTable, encode_history, load_histories, mark_rewound
 from .status import REPORTED_SPANS_MAX, combine_progress
 from .step_input import StepInput, find_or_add_history
 from .step_letters import StepLetters, combine_letter_edits
 from .uncommitted_results import UncommittedResults
-from .verification import verify_keys
+from .verification import select_reaching, verify_keys
 
 _log = logging.getLogger("edgewater.worker")
-
-CHECKPOINT_INTERVAL_S = 300.0
-CHECKPOINT_BYTES_PER_DAY = 256_000_000
-_BURST_BYTES = MIB
-_COMMIT_BYTES = 12 * KIB
-"""About what a checkpoint costs besides its entries: a Parquet file, a Delta commit and the progress of all slots."""
-_UNSAVED_BYTES_MAX = 64 * MIB
-_UNSAVED_ROWS_MAX = 200_000
-"""This many rows get a checkpoint outside the budget. That bounds the replay after a crash, and the work of a stop."""
 
 
 @dataclass(slots=True)
@@ -110,21 +99,15 @@ class StepShare:
         self._queue_unread(self.histories)
         self._needs_last_part = False
         self._unsaved = {key: history for key, history in self.histories.items() if not history.checkpoints}
-        self._unsaved_rows = 0
-        self._unsaved_bytes = 0
-        """The size of the states of a step with a codec that are encoded, but not stored."""
         self._backfill = BackfillCounter(clock, self._stored)
         self._idle_keys = IdleKeys(self.histories, step.idle_us)
 
-        self._seen_files: tuple[str, ...] | None = None
-        """The files with uncommitted rows in the last pass. None before the first one."""
-        self._seen_rows: dict[str, pa.Table | None] | None = None
-        """Those rows, by table."""
-        self._recent_rows = RecentRows()
+        self._changes = InputChanges()
+        self._kept_rows: KeptRows | None = None
         self._prepared_horizon = BEFORE_ALL
         self._swept_horizon = BEFORE_ALL
-        self._saved_s = self._credited_s = self._fed_s = clock.monotonic_s()
-        self._credit_bytes = float(_BURST_BYTES)
+        self._fed_s = clock.monotonic_s()
+        self._budget = CheckpointBudget(clock, len(slots), has_codec=step.has_codec)
         self.uncommitted = UncommittedResults(lake, step.id, commit_delay_max_s)
 
     @property
@@ -148,7 +131,8 @@ class StepShare:
         """Process the changes in the snapshot of `source`, or the next part of them, and commit the outcome."""
         before = self._progress
         now_us = self._lake.coordinator.find_trusted_time(self._clock.time_us())
-        if self._seen_files is None:
+        source.reuse_rows_ahead(self._kept_rows)
+        if self._changes.is_first_pass:
             self._find_backlog_ends(source)
         if self._progress.earlier:
             self._adopt_edited_views(source, retentions)
@@ -161,6 +145,7 @@ class StepShare:
         timing = Timing(self._progress.horizon, horizons, now_us, watermark_us)
         report = PassReport(self._feed(source, keys, timing) if keys else Part())
         self._needs_last_part = not report.part.is_last
+        self._kept_rows = source.keep_rows_ahead() if self._pending else None
         changes = self._plan_changes(source, report)
         counted_slots = self._count_backfill(source, report.part)
 
@@ -203,12 +188,12 @@ class StepShare:
         part = self._feeder.feed(source, keys, timing, self._pending.first_us)
 
         self._unsaved.update(keys)
-        self._unsaved_rows += part.rows
+        self._budget.unsaved_rows += part.rows
         self._queue_unread(keys)
         self._by_last_row.update(keys)
         self._idle_keys.update(keys)
         if self._step.has_codec:
-            self._unsaved_bytes = self._count_unsaved_bytes()
+            self._budget.unsaved_bytes = self._count_unsaved_bytes()
         if part.rows:
             self._fed_s = self._clock.monotonic_s()
         return part
@@ -232,11 +217,6 @@ class StepShare:
         """Whether a transaction has changed the input since the last checkpoint."""
         return any(stored.processed < self._progress.processed for stored in self._stored.values())
 
-    @property
-    def _has_many_unsaved_rows(self) -> bool:
-        """A state with a codec can have megabytes, so only the budget decides when that is stored."""
-        return self._unsaved_rows >= _UNSAVED_ROWS_MAX and not self._step.has_codec
-
     def save(self, source: StepInput, changes: Mapping[str, Replacement], freed: Collection[str] = ()) -> str:
         """Commit `changes`, a checkpoint of each changed key, and the deletion of `freed`. Return a warning, if any."""
         keys = {key: history for key, history in self._unsaved.items() if not history.is_new}
@@ -255,11 +235,8 @@ class StepShare:
             progress = replace(progress, invalid=(unread,), provisional=merge_spans((*progress.provisional, unread)))
         self._commit(source.snapshot, changes, entries, dict.fromkeys(self._stored, progress), freed)
 
-        if not self._has_many_unsaved_rows:
-            self._credit_bytes -= _COMMIT_BYTES + sum(map(len, entries)) + sum(map(len, entries.values()))
+        self._budget.charge(entries)
         self._unsaved.clear()
-        self._unsaved_rows = self._unsaved_bytes = 0
-        self._saved_s = self._clock.monotonic_s()
         return warning
 
     # Changes of the input
@@ -289,7 +266,7 @@ class StepShare:
         if earlier_source is None or not self._try_finding_work(earlier_source, retentions):
             # Every checkpoint that a change of the input touches is replayed, and no other.
             self._progress = replace(progress, definition=source.definition)
-            self._seen_files = self._seen_rows = None
+            self._changes = InputChanges()
             self._find_work(source, retentions)
 
         self._progress = replace(self._progress, definition="")  # All rows are read.
@@ -309,26 +286,36 @@ class StepShare:
 
     def _find_work(self, source: StepInput, retentions: Mapping[str, Retention], *, recounts: bool = False) -> None:
         """Compare the histories with the rows that may have changed, and add keys with unread rows to `_pending`."""
-        is_first = self._seen_files is None
-        self._note_unapplied_changes(source, retentions)
-        changed = self._collect_changes(source)
-        if self._lower_future_horizon(source, retentions):
+        is_first = self._changes.is_first_pass
+        self._progress = note_unapplied_changes(source, self._progress, retentions)
+        changed, self._progress = self._changes.collect(source, self._progress)
+        if lowered := lower_future_horizon(
+            source.plan, self._progress, retentions, self.histories, self._clock.time_us()
+        ):
+            self._progress = lowered
             changed = EVERYTHING
             source.has_few_new_rows = False
-            self._recent_rows.clear()
+            self._changes.recent_rows.clear()
         if (lost := find_lost_horizon(source.plan, retentions)) > self._progress.horizon:
             changed = merge_spans((*changed, *self._skip_expired(source.snapshot, lost, changed)))
-            self._recent_rows.clear()
+            self._changes.recent_rows.clear()
         horizon = self._progress.horizon
-        if changed := clip_region(changed, horizon):
-            changed = self._recent_rows.narrow(source, changed, self._progress.provisional)
-        if not changed:
+        if not (changed := clip_region(changed, horizon)):
             return
 
+        differing = self._changes.recent_rows.compare(source, changed, self._progress.provisional)
+        if differing is None:
+            reaching = self._by_last_row.select_from(changed[0].start)
+        elif differing:
+            changed, reaching = select_reaching(self.histories, differing)
+        else:
+            return  # The rows are the same, as after their commit.
+
         find_history = partial(find_or_add_history, self._step, self._stored, self.histories)
-        reaching = self._by_last_row.select_from(changed[0].start)
-        verification = verify_keys(source, changed, horizon, reaching, find_history, recounts=recounts)
-        self._report_ignored(verification.ignored)
+        verification = verify_keys(
+            source, changed, horizon, reaching, find_history, recounts=recounts, differing=differing
+        )
+        self._progress = add_ignored(self._progress, verification.ignored)
         if is_first:
             for key in self._list_keys_with_outcomes(source, changed[0].start):
                 if (history := find_history(key)) is not None:
@@ -345,84 +332,7 @@ class StepShare:
         failed = StepLetters(source, self._states.job).list_keys(start_us)
         return failed | list_result_keys(source, Span(start_us, AFTER_ALL))
 
-    def _collect_changes(self, source: StepInput) -> Region:
-        snapshot = source.snapshot
-        progress = self._progress
-        tables = source.plan.tables
-        committed = {table: snapshot.journal.find_changes(table, progress.processed) for table in tables}
-        files = snapshot.list_uncommitted_files(*tables)
-        is_new = progress.definition != source.definition
-        has_lasting_change = is_new or any(committed.values())
-        if not has_lasting_change and self._seen_files == files:
-            return ()
-
-        appended = None if has_lasting_change else self._find_appended(source)
-        self._seen_files = files
-        self._seen_rows = {table: snapshot.uncommitted_rows(table) for table in tables if table in snapshot.tables}
-        uncommitted = {table: find_uncommitted_region(snapshot, table) for table in tables}
-        provisional = source.slicer.find_affected(lambda table: uncommitted[table])
-        self._progress = replace(
-            progress,
-            definition=source.definition,
-            processed=snapshot.transaction if has_lasting_change else progress.processed,
-            provisional=provisional,
-        )
-
-        ignored = []
-        for table, region in committed.items():
-            frozen = clip_region(region, end=progress.keep_from.get(table, BEFORE_ALL))
-            ignored += [span for span in frozen if span.start > BEFORE_ALL]
-        self._report_ignored(ignored)
-
-        if is_new:
-            self._recent_rows.clear()
-            return EVERYTHING
-        if appended is not None:
-            source.has_few_new_rows = True
-            return appended
-        affected = source.slicer.find_affected(lambda table: committed[table])
-        return merge_spans((*progress.provisional, *provisional, *affected))
-
-    def _find_appended(self, source: StepInput) -> Region | None:
-        """Return what the uncommitted rows since the last pass affect, or None if the earlier ones need a new check."""
-        if self._seen_rows is None:
-            return None
-        regions = {}
-        for table in source.plan.tables:
-            region = find_appended_region(source.snapshot, table, self._seen_rows.get(table))
-            if region is None:
-                return None
-            regions[table] = region
-        return source.slicer.find_affected(lambda table: regions[table])
-
-    def _report_ignored(self, spans: Iterable[Span]) -> None:
-        ignored = merge_spans((*self._progress.ignored, *spans), REPORTED_SPANS_MAX)
-        self._progress = replace(self._progress, ignored=ignored)
-
     # Retention
-
-    def _note_unapplied_changes(self, source: StepInput, retentions: Mapping[str, Retention]) -> None:
-        for changed, frozen in find_unapplied_changes(source.slicer, self._progress, retentions).items():
-            device = "device" if source.is_by_device else None
-            if any(has_results(source.snapshot, table, frozen, ROW_TS_COLUMN, device) for table in self._step.tables):
-                applied_from = self._progress.applied_from | {changed: self._progress.horizon}
-                self._progress = replace(self._progress, applied_from=applied_from)
-
-    def _lower_future_horizon(self, source: StepInput, retentions: Mapping[str, Retention]) -> bool:
-        """Lower a horizon from a clock that was ahead to just after the frozen states. Return True if it did."""
-        progress = self._progress
-        allowed = find_reopening_range(source.plan, progress.horizon, retentions, self._clock.time_us())
-        if allowed is None:
-            return False
-
-        checkpoints = (checkpoint for history in self.histories.values() for checkpoint in history.checkpoints)
-        frozen_ends = [checkpoint.last + 1 for checkpoint in checkpoints if checkpoint.first < progress.horizon]
-        horizon = max([allowed.start, progress.freed_before, *frozen_ends])
-        if horizon > allowed.end:
-            return False
-
-        self._progress = lower_horizon(source.plan, progress, retentions, horizon)
-        return True
 
     def _skip_expired(self, snapshot: InternalSnapshot, horizon: int, changed: Region) -> list[Span]:
         """Move the horizon past rows that retention has deleted without waiting. Return the rows to count again."""
@@ -448,7 +358,7 @@ class StepShare:
         lost = clip_region(merge_spans(unread), progress.horizon, horizon)
         incomplete = merge_spans((*progress.incomplete, *lost), REPORTED_SPANS_MAX)
         self._progress = replace(progress, horizon=horizon, incomplete=incomplete)
-        self._report_ignored(span for span in lost if span.start > BEFORE_ALL)
+        self._progress = add_ignored(self._progress, (span for span in lost if span.start > BEFORE_ALL))
         return recount
 
     def _move_horizon(self, source: StepInput, horizon: int) -> None:
@@ -527,19 +437,10 @@ class StepShare:
         return changes
 
     def _is_checkpoint_due(self, *, has_results: bool, is_backfill: bool) -> bool:
-        now_s = self._clock.monotonic_s()
-        earned = (now_s - self._credited_s) * CHECKPOINT_BYTES_PER_DAY / 86_400 * len(self._stored) / SLOTS
-        self._credit_bytes = min(self._credit_bytes + earned, _BURST_BYTES)
-        self._credited_s = now_s
-
-        if not self.has_unsaved_progress:
-            return False
-        if self._has_many_unsaved_rows or self._unsaved_bytes > _UNSAVED_BYTES_MAX:
-            return True
-
         has_results |= any(stored.batch_id for stored in self._stored.values())  # Another process has committed them.
-        is_wanted = (has_results and not self._step.has_codec) or now_s >= self._saved_s + CHECKPOINT_INTERVAL_S
-        return (is_wanted or is_backfill) and self._credit_bytes > 0
+        return self._budget.is_due(
+            has_progress=self.has_unsaved_progress, has_results=has_results, is_backfill=is_backfill
+        )
 
     def _count_unsaved_bytes(self) -> int:
         checkpoints = (item for history in self._unsaved.values() for item in history.checkpoints)

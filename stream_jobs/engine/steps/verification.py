@@ -2,11 +2,13 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from operator import itemgetter
 from typing import NamedTuple
 
 from lake.transaction_log.regions import Region, Span, merge_spans
 
 from .history import HASH_MODULUS, UNKNOWN, Checkpoint, History
+from .rows_ahead import TimeRanges
 from .step_input import StepInput
 
 _Suspects = dict[str, list[tuple[int, Checkpoint]]]
@@ -40,23 +42,26 @@ def verify_keys(
     find_history: Callable[[str], History | None],
     *,
     recounts: bool = False,
+    differing: TimeRanges | None = None,
 ) -> Verification:
     """Update the histories for the rows in `changed`. `find_history` adds a new key, unless another engine has it.
 
     `histories` must have those that reach `changed`. With `recounts`, the checkpoints stay and take the counts of the
-    rows as they are now.
+    rows as they are now. If the `differing` rows are known, only the keys that reach their own are needed.
     """
     suspects, scanned = _find_suspects(source, changed, horizon, histories)
     verification = Verification()
     if suspects:
-        summaries, new_rows = _summarize(source, changed, scanned, histories, suspects)
+        summaries, new_rows = _summarize(source, changed, scanned, histories, suspects, has_all_keys=differing is None)
+        if differing is not None:
+            new_rows |= {key: times for key, times in differing.items() if key not in suspects}
         if recounts:
             _recount_checkpoints(summaries, suspects)
             verification.changed |= {key: histories[key] for key in suspects}
         else:
             _compare_checkpoints(summaries, horizon, histories, suspects, verification)
     else:  # All rows are newer than their keys' checkpoints, so none needs a hash.
-        new_rows = source.find_time_ranges(changed)
+        new_rows = source.find_time_ranges(changed) if differing is None else differing
 
     for key, (first, latest) in new_rows.items():
         if (history := find_history(key)) is not None:
@@ -65,9 +70,23 @@ def verify_keys(
     return verification
 
 
+def select_reaching(histories: Mapping[str, History], differing: TimeRanges) -> tuple[Region, dict[str, History]]:
+    """Return the period of the `differing` rows, and the histories that reach the first such row of their key."""
+    firsts, lasts = map(itemgetter(0), differing.values()), map(itemgetter(1), differing.values())
+    known = filter(histories.__contains__, differing)
+    reaching = {key: history for key in known if (history := histories[key]).last >= differing[key][0]}
+    return (Span(min(firsts), max(lasts) + 1),), reaching
+
+
 def _summarize(
-    source: StepInput, changed: Region, scanned: Region, histories: Mapping[str, History], suspects: _Suspects
-) -> tuple[dict[tuple[str, int], _Summary], dict[str, tuple[int, int]]]:
+    source: StepInput,
+    changed: Region,
+    scanned: Region,
+    histories: Mapping[str, History],
+    suspects: _Suspects,
+    *,
+    has_all_keys: bool,
+) -> tuple[dict[tuple[str, int], _Summary], TimeRanges]:
     """Return the summary of each suspect by its key and time, and the time range of each key's other rows."""
     ranges = []
     for key, key_suspects in suspects.items():
@@ -76,9 +95,10 @@ def _summarize(
             ranges.append((key, low, checkpoint.last, checkpoint is head))
 
     summaries: dict[tuple[str, int], _Summary] = {}
-    new_rows: dict[str, tuple[int, int]] = {}
+    new_rows: TimeRanges = {}
     for period in source.split(scanned):
-        columns = (column.to_pylist() for column in source.summarize(changed, period, ranges).columns)
+        summarized = source.summarize(changed, period, ranges, has_all_keys=has_all_keys)
+        columns = (column.to_pylist() for column in summarized.columns)
         for key, last, rows, hash_sum, first, latest, ties in zip(*columns, strict=True):
             if last is None:
                 new_rows[key] = new_rows[key][0] if key in new_rows else first, latest

@@ -16,7 +16,7 @@ from edgewater import Job
 from lake.commits import open_commits
 from lake.maintenance.scheduler import Maintenance
 from lake.snapshots.progress import SLOTS
-from stream_jobs.engine.steps import feeding, step_share
+from stream_jobs.engine.steps import checkpoint_budget, feeding
 from stream_jobs.engine.steps.step_engine import StepEngine
 from tests.support.data.keyed_steps import (
     FIRST,
@@ -68,7 +68,7 @@ def test_keys_that_finish_in_different_parts_match_the_model_despite_deletes_and
 ) -> None:
     chance, harness, job = random.Random(f"{seed} {case}"), StepHarness(tmp_path), build_changes_job()
     monkeypatch.setattr(feeding, "PART_ROWS", chance.choice([3, 6]))
-    monkeypatch.setattr(step_share, "_BURST_BYTES", chance.choice([1, 1_000_000]))
+    monkeypatch.setattr(checkpoint_budget, "_BURST_BYTES", chance.choice([1, 1_000_000]))
     rows = rows_of(chance, 20)
     for number, row in enumerate(rows):
         row["name"] = f"n{number // 12}"  # Keys come and go.
@@ -159,7 +159,7 @@ def test_sessions_match_a_loop_despite_deletes_power_losses_kills_and_rebalances
         idle=IDLE, on_idle=close_session, codec=(pickle.dumps, pickle.loads) if case % 3 == 0 else None,
     )(add)  # fmt: skip
     monkeypatch.setattr(feeding, "PART_ROWS", chance.choice([4, 1000]))
-    monkeypatch.setattr(step_share, "_BURST_BYTES", chance.choice([1, 1_000_000]))
+    monkeypatch.setattr(checkpoint_budget, "_BURST_BYTES", chance.choice([1, 1_000_000]))
     if case % 4 in (1, 2):  # A function so slow that each part ends after its first key.
         monkeypatch.setattr(feeding, "_FIRST_REQUEST_ROWS_MAX", 1)
         monkeypatch.setattr(feeding, "WorkSize", lambda: Mock(rows=1000, target_s=0.0))

@@ -17,7 +17,7 @@ from edgewater.cli.main import main
 from lake.devices.erasure import erase_device
 from lake.tables.schema import BUILTIN_TABLES, DEAD_LETTERS
 from stream_jobs.engine.management import rename_job
-from stream_jobs.engine.steps import step_share
+from stream_jobs.engine.steps import checkpoint_budget
 from stream_jobs.engine.steps.step_letters import LetterEdit, StepLetters
 from stream_jobs.jobs.loader import load_job
 from tests.support.data.keyed_steps import FIRST, StepHarness, catch_up, expire
@@ -161,7 +161,7 @@ def test_late_row_clears_only_the_letters_of_its_key_that_follow_it(harness: Fai
 def test_letter_of_a_row_that_a_power_loss_took_back_is_removed(
     harness: FailingStepHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(step_share, "_BURST_BYTES", 1)
+    monkeypatch.setattr(checkpoint_budget, "_BURST_BYTES", 1)
     harness.feed((1, 1.0), device="b")
     harness.hold(harness.make_rows(2, value=0.0))
     catch_up(harness.engine)

@@ -7,7 +7,7 @@ import pytest
 
 from edgewater import Job
 from edgewater.cli.main import main
-from stream_jobs.engine.steps import step_input, step_share
+from stream_jobs.engine.steps import checkpoint_budget, step_input
 from stream_jobs.jobs.work_size import function_time
 from tests.support.cases import as_extended
 from tests.support.data.keyed_steps import StepHarness, catch_up, read_status
@@ -81,7 +81,7 @@ def test_large_part_ends_early_if_the_function_has_become_slow(harness: StepHarn
 def test_total_over_wide_stays_right_after_a_kill(harness: StepHarness, monkeypatch: Any, has_budget: bool) -> None:
     monkeypatch.setattr(step_input, "_QUERY_ROWS_MAX", 700)
     if not has_budget:
-        monkeypatch.setattr(step_share, "_BURST_BYTES", 0)
+        monkeypatch.setattr(checkpoint_budget, "_BURST_BYTES", 0)
     for name in ("t", "u"):
         send(harness, 10, range(100), name)
     slow = SlowJob(harness, "wide", has_results=False)

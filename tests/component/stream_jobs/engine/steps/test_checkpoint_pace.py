@@ -2,7 +2,7 @@
 
 import pytest
 
-from stream_jobs.engine.steps import step_share
+from stream_jobs.engine.steps import checkpoint_budget
 from tests.support.data.keyed_steps import Totals, catch_up
 
 SCALE = 1000
@@ -13,7 +13,7 @@ ROWS_PER_MINUTE = 1000 * 60 // SCALE
 @pytest.mark.parametrize("keys", [10**6, 400], ids=["new", "returning"])
 def test_crash_at_1000_keys_a_second_replays_at_most_five_minutes(harness, monkeypatch, keys):
     for name in ("CHECKPOINT_BYTES_PER_DAY", "_BURST_BYTES", "_COMMIT_BYTES", "_UNSAVED_ROWS_MAX"):
-        monkeypatch.setattr(step_share, name, getattr(step_share, name) // SCALE)
+        monkeypatch.setattr(checkpoint_budget, name, getattr(checkpoint_budget, name) // SCALE)
     totals = Totals()
     engine = harness.start(totals.job)
     numbers = range(11 * ROWS_PER_MINUTE)

@@ -68,6 +68,28 @@ def test_new_row_is_not_compared_with_the_keys_that_ended_before_it(harness, mon
     assert compared == {f"d{KEYS - 1}"}
 
 
+def test_late_row_among_recent_ones_is_compared_only_with_its_own_key(harness, monkeypatch):
+    start = KEYS / 1000  # All rows are within ten seconds.
+    harness.commit([row for n in range(KEYS) for row in harness.make_rows(start + n / 1000, device=f"d{n}")])
+    engine = harness.start(Totals().job)
+    catch_up(engine)
+    compared = set()
+
+    def summarize(self, changed, scanned, ranges, original=StepInput.summarize, **options):
+        summaries = original(self, changed, scanned, ranges, **options)
+        compared.update(summaries[0].to_pylist())
+        return summaries
+
+    monkeypatch.setattr(StepInput, "summarize", summarize)
+    late = harness.make_rows(start + 0.0005, device="d7")
+    harness.commit(late + [row for n in range(KEYS) for row in harness.make_rows(2 * start, device=f"new{n}")])
+    catch_up(engine)
+
+    assert compared == {'["d7"]'}
+    assert harness.column("SELECT total FROM totals WHERE device = 'd7' ORDER BY ts") == [1.0, 2.0]
+    assert len(harness.column(TOTALS)) == 2 * KEYS + 1
+
+
 def test_queue_gives_the_keys_of_interleaved_pushes_in_the_order_of_their_earliest_times(seed):
     chance = random.Random(seed)
     queue = KeyQueue()

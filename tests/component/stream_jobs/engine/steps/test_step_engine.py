@@ -15,7 +15,7 @@ from edgewater.protocol.time_units import datetime_to_us
 from lake.devices.step_erasure import plan_device_erasure
 from lake.snapshots.progress import Retention, find_slot
 from lake.user_transactions.commit import commit
-from stream_jobs.engine.steps import feeding, step_share
+from stream_jobs.engine.steps import checkpoint_budget, feeding
 from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.protocol import StepDescription
 from stream_jobs.engine.steps.rerun import Rerun
@@ -82,7 +82,7 @@ def test_late_row_after_a_restart_replays_as_few_rows_at_ten_times_the_history(t
 def test_results_of_a_row_that_a_power_loss_takes_back_are_removed(
     harness: StepHarness, monkeypatch: pytest.MonkeyPatch, minute: float
 ) -> None:
-    monkeypatch.setattr(step_share, "_BURST_BYTES", 1)  # Only the first pass stores a checkpoint.
+    monkeypatch.setattr(checkpoint_budget, "_BURST_BYTES", 1)  # Only the first pass stores a checkpoint.
     job = Totals().job
     harness.send(0, 1)
     catch_up(engine := harness.start(job))
