@@ -78,7 +78,6 @@ class ChangeScanner:
         if self.left.has_more and (deletions := self.left.find(queries, key, limit)):
             return Changes(deletions=deletions, is_complete=False)
 
-        is_continued = self.unsent.has_rows_ahead
         rows = self.unsent.scan(queries, limit, now_us)
         is_keyed = self._record_earlier_keys(queries, key, placeholders, _KEYED_SCANS * limit)
         refusals: dict[str, pa.Table] = {}
@@ -91,10 +90,9 @@ class ChangeScanner:
         if queries.source.can_end:
             self._records.add_offers(self._result.table, self._result.receiver, rows)
         # Rows that were read ahead are older than the snapshot, so a deletion from it could overtake its row.
-        if is_continued:
+        if self.unsent.is_continued:
             return Changes(rows, outdated, refusals, is_complete=False)
-        offered = rows if queries.source.can_end else None
-        deletions = self.left.find(queries, key, limit, offered, appended=self.unsent.appended)
+        deletions = self.left.find(queries, key, limit, appended=self.unsent.appended, intact=self.unsent.intact)
         if self.left.has_more:
             self.unsent.forget_rows_ahead()
             return Changes(deletions=deletions, is_complete=False)

@@ -21,10 +21,9 @@ from .sent_records import DELETION_PREFIX, DUPLICATE_KEY, ID_COLUMN, TIME_COLUMN
 class KeyQueries(RowQueries):
     """Each method raises RejectError if its query fails."""
 
-    def has_keys(self, region: Region, more_than: int = 0) -> bool:
-        """Return True if more than that many records in `region` have a key."""
-        keyed = f"FROM ({self._select_records(region)}) WHERE row_key IS NOT NULL"
-        return bool(self._run(f"SELECT 1 {keyed} LIMIT 1 OFFSET {more_than}").num_rows)
+    def has_keys(self, region: Region) -> bool:
+        """Return True if a record in `region` has a key."""
+        return self._exists(f"FROM ({self._select_records(region)}) WHERE row_key IS NOT NULL")
 
     def has_ends(self, region: Region) -> bool:
         """Return True if a mark in `region` ends a row. Otherwise no key has left it."""

@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from edgewater.text.plurals import count_of
 from edgewater_server.alarms.definition.config_types import ResultExport
@@ -37,7 +36,7 @@ from .erased_keys import list_erased_devices
 from .export_source import ExportSource, convert_changes
 from .key_queries import KeyQueries, format_deletable
 from .row_keys import RowKey
-from .sent_records import HOLD_PREFIX, SENT_ROWS, TIME_COLUMN, Mark, SentRecords
+from .sent_records import HOLD_PREFIX, SENT_ROWS, Mark, SentRecords
 
 _UNCONFIRMED_MAX = 100
 """An empty table deletes this many rows without a user's confirmation."""
@@ -84,6 +83,8 @@ class LeftRows:
         self.state = state
         self._doubtful = merge_spans((*state.uncommitted, *records.find_recovered_region(result.table)))
         """The times at which rows may be missing only for now."""
+        self._provisional = self._doubtful
+        """The rows that were uncommitted at the last call of `find()`. They can leave without a transaction."""
         self._replayed_at: int | None = None
         """A transaction at which the workers had caught up."""
         self._checked: tuple[int, bool] | None = None
@@ -99,23 +100,19 @@ class LeftRows:
         return snapshot.transaction, self.are_workers_current
 
     def find(
-        self,
-        queries: KeyQueries,
-        key: RowKey,
-        limit: int,
-        offered: pa.Table | None = None,
-        *,
-        appended: Region | None = None,
+        self, queries: KeyQueries, key: RowKey, limit: int, *, appended: Region | None = None, intact: Region = ()
     ) -> list[DueDeletion]:
         """Return the deletions of up to `limit` keys. Those of the previous call must be finished.
 
-        `offered` has the rows that were just read from the same snapshot, and that have got an offer each.
+        In `intact`, each record has its row in this snapshot.
         With `appended`, the table has changed only there since the previous call, through further uncommitted rows.
         """
         source, state = queries.source, self.state
         snapshot = source.snapshot
         self.has_more = False
         self._note_changes(source, appended)
+        if state.hold is None:  # Otherwise `_end_rows()` must notice that the rows are back.
+            state.unchecked = _subtract(state.unchecked, intact)
         doubtful = self._update_doubtful(source)
 
         # Only a transaction, or the end of the doubt, can make a deletion possible that had to wait.
@@ -135,9 +132,7 @@ class LeftRows:
         condition = format_deletable(allowed, recomputable, list_erased_devices(snapshot))
 
         region = intersect_regions(state.unchecked, allowed)
-        # The offered rows cannot have left, so a region with no other keys is not hashed a second time.
-        has_other_keys = bool(region) and queries.has_keys(region, more_than=_count_in_region(offered, region))
-        if has_other_keys and not self._end_rows(queries, region, condition):
+        if region and queries.has_keys(region) and not self._end_rows(queries, region, condition):
             return []
         self.problem = ""
 
@@ -155,10 +150,10 @@ class LeftRows:
         else:
             journal = snapshot.journal if source.can_end else snapshot.deletions
             changes = convert_changes(source, journal.find_changes(snapshot.get_source(source.table), since))
-        if source.is_merged and appended is not None:
-            changes += convert_changes(source, appended)
-        elif source.can_end:
-            changes += convert_changes(source, source.provisional) + self._doubtful
+        provisional = convert_changes(source, source.provisional)
+        if source.can_end:
+            changes += self._provisional + provisional if appended is None else convert_changes(source, appended)
+        self._provisional = provisional
 
         state.unchecked = merge_spans((*state.unchecked, *changes))
         if since and snapshot.deletions.find_changes(SENT_ROWS, since):
@@ -259,15 +254,6 @@ def _confirm_deletions(
     deletions = [build_deletion(group) for group in groups if group["row_key"] not in selected]
     unfinished = {group["row_key"] for group in groups}
     return deletions, left.filter(pa.array([text in unfinished for text in keys]))
-
-
-def _count_in_region(rows: pa.Table | None, region: Region) -> int:
-    if rows is None or not rows.num_rows:
-        return 0
-    times_us = rows[TIME_COLUMN]
-    return sum(
-        pc.sum(pc.and_(pc.greater_equal(times_us, span.start), pc.less(times_us, span.end))).as_py() for span in region
-    )
 
 
 def _subtract(region: Region, other: Region) -> Region:

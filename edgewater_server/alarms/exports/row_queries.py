@@ -7,6 +7,8 @@ neither on the file that a row is in nor on the order of reading, and a row that
 
 # ruff: noqa: S608 - names are quoted, and the export's condition is trusted
 
+from typing import NamedTuple
+
 import pyarrow as pa
 
 from edgewater_server.alarms.definition.config_types import ResultExport
@@ -36,6 +38,13 @@ HASH_LENGTH = 32
 
 RECORD_HASH = f"left(id, {HASH_LENGTH})"
 RECORD_NUMBER = f"coalesce(TRY_CAST(substr(id, {HASH_LENGTH + 2}) AS BIGINT), 1)"
+
+
+class FoundRows(NamedTuple):
+    """The unsent `rows` of a region. It `is_intact` if each of its records has its row, so that none has ever left."""
+
+    rows: pa.Table
+    is_intact: bool
 
 
 def build_export_query(result: ResultExport) -> str:
@@ -77,7 +86,7 @@ class RowQueries:
         """Which rows `find_adoptions()` covers. An edit that makes a plain step a stored one widens it."""
         return "rows" if self.source.can_end else "copies"
 
-    def find_unsent(self, region: Region, sent_region: Region, limit: int) -> pa.Table:
+    def find_unsent(self, region: Region, sent_region: Region, limit: int) -> FoundRows:
         """Return the oldest rows in `region` that are not finished according to the records in `sent_region`."""
         names = [quote_identifier(column.name) for column in self.source.columns]
         order = names
@@ -85,9 +94,20 @@ class RowQueries:
             arrival = ["device", "epoch", "seq", '"row"'] if has_provenance(self.source.columns) else []
             order = [quote_identifier(self.order_column), *arrival, "edgewater_position"]
 
-        return self._run(f"""SELECT {", ".join(names)}, {ID_COLUMN}, {TIME_COLUMN}
-            {self._select_unsent(region, sent_region)}
-            ORDER BY {TIME_COLUMN}, {", ".join(order)}, edgewater_number LIMIT {limit}""")
+        records = self._select_records(sent_region)
+        # The first result row counts the records without a row, which saves hashing the region again for deletions.
+        result = self._run(f"""
+            WITH edgewater_identified AS MATERIALIZED ({self._select_identified(region, records)})
+            SELECT {", ".join(names)}, {ID_COLUMN}, {TIME_COLUMN}, edgewater_missing FROM (
+                FROM edgewater_identified ANTI JOIN ({self._select_finished(records)}) USING ({ID_COLUMN})
+                UNION ALL BY NAME
+                SELECT count(*) AS edgewater_missing
+                FROM (SELECT id FROM ({self._select_records(region)}) WHERE table_name IS NOT NULL)
+                ANTI JOIN (SELECT {ID_COLUMN} AS id FROM edgewater_identified) USING (id)
+            )
+            ORDER BY {TIME_COLUMN} NULLS FIRST, {", ".join(order)}, edgewater_number LIMIT {limit + 1}""")
+        is_intact = not result["edgewater_missing"][0].as_py()
+        return FoundRows(result.drop_columns("edgewater_missing").slice(1), is_intact)
 
     def find_time_after(self, region: Region, rows: int) -> int:
         """Return a time before which `region` has at least that many of the export's rows, or else all of them."""
@@ -97,7 +117,10 @@ class RowQueries:
 
     def count_unsent(self, region: Region, sent_region: Region) -> int:
         """Return how many rows `find_unsent()` would find without a limit."""
-        count: int = self._run(f"SELECT count(*) {self._select_unsent(region, sent_region)}")[0][0].as_py()
+        records = self._select_records(sent_region)
+        sql = f"""SELECT count(*) {self._select_identified(region, records)}
+            ANTI JOIN ({self._select_finished(records)}) USING ({ID_COLUMN})"""
+        count: int = self._run(sql)[0][0].as_py()
         return count
 
     def find_ends(self, region: Region, times_us: list[int] | None = None, condition: str = "true") -> pa.Table:
@@ -159,11 +182,6 @@ class RowQueries:
             )
             JOIN (SELECT DISTINCT id AS hash, destination, destinations FROM ({records}) WHERE table_name IS NULL)
             USING (hash)""")
-
-    def _select_unsent(self, region: Region, sent_region: Region) -> str:
-        records = self._select_records(sent_region)
-        finished = self._select_finished(records)
-        return f"{self._select_identified(region, records)} ANTI JOIN ({finished}) USING ({ID_COLUMN})"
 
     def _select_identified(self, region: Region, records: str) -> str:
         """Return the FROM clause of the selected rows with their ids."""

@@ -75,6 +75,8 @@ class UnsentRows:
             backlog is sent, the rows that arrive are not counted yet.
         is_complete: Whether the last scan has returned all unsent rows of its snapshot.
         appended: The region of the further uncommitted rows, if they were the only change before that scan.
+        intact: The times at which the last scan has found the row of each record.
+        is_continued: Whether the last scan has returned rows that were read ahead, from an earlier snapshot.
         order_column: The timestamp column by which the last scan has sorted its rows.
         advice: Why retention changes the results of an exported view, or "".
     """
@@ -100,13 +102,10 @@ class UnsentRows:
         self.backlog = 0
         self.is_complete = False
         self.appended: Region | None = None
+        self.intact: Region = ()
+        self.is_continued = False
         self.order_column: str | None = None
         self.advice = ""
-
-    @property
-    def has_rows_ahead(self) -> bool:
-        """Whether an earlier query has found rows that no scan has returned yet."""
-        return bool(self._ahead.num_rows)
 
     @property
     def has_untimed_records(self) -> bool:
@@ -155,7 +154,9 @@ class UnsentRows:
 
         self.is_complete = False
         self.appended = None
-        if not self._ahead.num_rows:
+        self.intact = ()
+        self.is_continued = bool(self._ahead.num_rows)
+        if not self.is_continued:
             most = limit_rows_by_bytes(snapshot, self._result.table, _SCANS_AHEAD * limit, _AHEAD_BYTES_MAX)
             self._read_ahead(queries, max(limit, most), now_us)
             self.is_complete = self._rest == () and self._ahead.num_rows <= limit
@@ -257,11 +258,14 @@ class UnsentRows:
         self._ahead = rows
 
     def _find_rows(self, queries: RowQueries, region: Region, sent_region: Region, limit: int) -> pa.Table:
-        rows = queries.find_unsent(region, sent_region, limit)
+        rows, is_intact = queries.find_unsent(region, sent_region, limit)
+        if is_intact:
+            self.intact = region
+            return rows
         if self.appended is not None and not queries.source.is_merged and self._result.deletions:
             return rows  # Rows that left before the last scan are ended by `left_rows.py`.
         if rows.num_rows and queries.source.can_end and self.end_records(queries, rows[TIME_COLUMN]):
-            return queries.find_unsent(region, sent_region, limit)
+            return queries.find_unsent(region, sent_region, limit).rows
         return rows
 
     def end_records(self, queries: RowQueries, times_us: pa.ChunkedArray) -> bool:

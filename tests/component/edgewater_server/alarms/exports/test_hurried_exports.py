@@ -211,6 +211,28 @@ def test_scan_of_appended_results_reads_no_earlier_uncommitted_row(tmp_path, mon
     assert (list_sent(site, "value"), read) == ([1, 2, 3, 4], {4})
 
 
+def test_scan_hashes_results_once_while_none_has_left(tmp_path, monkeypatch):
+    site = Site(tmp_path, "made")
+    engine = start_step(site)
+    site.process.run_once()
+
+    calls = []
+    select_rows, find_unsent = RowQueries._select_rows, RowQueries.find_unsent
+    monkeypatch.setattr(RowQueries, "_select_rows", lambda *given: calls.append("read") or select_rows(*given))
+    monkeypatch.setattr(RowQueries, "find_unsent", lambda *given: calls.append("scan") or find_unsent(*given))
+    for value in (2, 3):
+        site.hold(value)
+        catch_up(engine)
+        site.process.run_once()
+    site.worker.commit()
+    catch_up(engine)
+    engine.close()
+    site.process.run_once()
+
+    assert list_sent(site, "value") == [1, 2, 3]
+    assert calls.count("read") == calls.count("scan") >= 3
+
+
 @pytest.mark.parametrize("is_random", [False, True])
 def test_loss_of_uncommitted_rows_deletes_only_those_that_do_not_return(tmp_path, is_random):
     site = Site(tmp_path, "made")
