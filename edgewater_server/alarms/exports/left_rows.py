@@ -85,6 +85,8 @@ class LeftRows:
         """The times at which rows may be missing only for now."""
         self._provisional = self._doubtful
         """The rows that were uncommitted at the last call of `find()`. They can leave without a transaction."""
+        self._awaits_workers = False
+        """Whether rows that can leave are doubtful. Ending the doubt early spares a later deletion the wait."""
         self._replayed_at: int | None = None
         """A transaction at which the workers had caught up."""
         self._checked: tuple[int, bool] | None = None
@@ -95,7 +97,7 @@ class LeftRows:
 
     def get_version(self, snapshot: InternalSnapshot) -> object:
         """Return a value that changes whenever deletions that wait may have become possible."""
-        if not (self.state.unchecked or self.state.due):
+        if not (self.state.unchecked or self.state.due or self._awaits_workers):
             return None
         return snapshot.transaction, self.are_workers_current
 
@@ -177,6 +179,7 @@ class LeftRows:
             self._replayed_at = None
 
         self._doubtful = merge_spans((*doubtful, *uncommitted))
+        self._awaits_workers = source.can_end and bool(self._doubtful)
         provisional = convert_changes(source, guards.find_provisional_results(snapshot, source.table))
         self.state.uncommitted = merge_spans((*self._doubtful, *provisional))
         return doubtful

@@ -94,15 +94,19 @@ class RowQueries:
             arrival = ["device", "epoch", "seq", '"row"'] if has_provenance(self.source.columns) else []
             order = [quote_identifier(self.order_column), *arrival, "edgewater_position"]
 
-        records = self._select_records(sent_region)
+        records = "FROM edgewater_records"
+        in_region = "true" if region == EVERYTHING else format_time_condition(region)
         # The first result row counts the records without a row, which saves hashing the region again for deletions.
         result = self._run(f"""
-            WITH edgewater_identified AS MATERIALIZED ({self._select_identified(region, records)})
+            WITH edgewater_records AS MATERIALIZED (
+                SELECT id, table_name, row_time_us, answer, destination, destinations
+                FROM ({self._select_records(sent_region)})
+            ), edgewater_identified AS MATERIALIZED ({self._select_identified(region, records)})
             SELECT {", ".join(names)}, {ID_COLUMN}, {TIME_COLUMN}, edgewater_missing FROM (
                 FROM edgewater_identified ANTI JOIN ({self._select_finished(records)}) USING ({ID_COLUMN})
                 UNION ALL BY NAME
                 SELECT count(*) AS edgewater_missing
-                FROM (SELECT id FROM ({self._select_records(region)}) WHERE table_name IS NOT NULL)
+                FROM (SELECT id {records} WHERE table_name IS NOT NULL AND {in_region})
                 ANTI JOIN (SELECT {ID_COLUMN} AS id FROM edgewater_identified) USING (id)
             )
             ORDER BY {TIME_COLUMN} NULLS FIRST, {", ".join(order)}, edgewater_number LIMIT {limit + 1}""")
