@@ -8,6 +8,8 @@ this.
     "71.5"                                  the string, or the number if the caller sets `numbers_in_text`
     "007", "12E4"                           the same, but the string is kept beside the number, since it may be an id
     "45,5", "45.5 °C"                       the string, and in a message also the number
+    "1,004.82", "1.004,82"                  the same
+    "1,480", "1 480"                        the string, and also the number if a mapping declares its decimal mark
     an infinity                             only a string, since one such number would spoil every sum and mean
     a float32 such as 21.299999237          the number as its sender wrote it, 21.3
     12345678901234567891                    the nearest float64, plus the exact digits as a string
@@ -15,6 +17,7 @@ this.
 
 from __future__ import annotations
 
+import enum
 import math
 import operator
 import re
@@ -31,17 +34,41 @@ _WORD_CHARACTERS_MAX = 5
 _INTEGER = re.compile(r"[+-]?[0-9]+")
 _NUMBER = re.compile(r"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?")
 _ID = re.compile(r"0[0-9]+|[0-9]+[eE][0-9]+|\+[0-9]{7,}")
+_UNIT = "°C|°F|%|hPa|ppm|dBm"
+"""Other units, such as W and kW, vary with the size of the value."""
+THOUSANDS_SEPARATORS = ".,' \u2019\u00a0\u202f"
 _QUANTITY = re.compile(
-    r"""
-    (?! [+-]?[1-9][0-9]{0,2},[0-9]{3}(?![0-9]) )  # The comma of 1,250 may separate thousands.
-    ( [+-]?[0-9]{1,15} (?:[.,][0-9]{1,30})? )
-    \s? ( °C | °F | % | hPa | ppm | dBm )?        # Other units, such as W and kW, vary with the size of the value.
+    rf"""
+    (?! [+-]?[1-9][0-9]{{0,2}},[0-9]{{3}}(?![0-9]) )  # The comma of 1,250 may separate thousands.
+    ( [+-]?[0-9]{{1,15}} (?:[.,][0-9]{{1,30}})? )
+    \s? ({_UNIT})?
+    """,
+    re.VERBOSE,
+)
+_GROUPED_NUMBER = re.compile(
+    rf"""
+    (?P<whole>
+        [+-]?[1-9][0-9]{{0,2}} (?P<separator>[{THOUSANDS_SEPARATORS}]) [0-9]{{3}}
+        (?P<millions> (?:(?P=separator)[0-9]{{3}}){{0,3}} )
+    )
+    (?: (?!(?P=separator)) [.,] (?P<fraction>[0-9]{{1,30}}) )?
+    \s? (?:{_UNIT})?
     """,
     re.VERBOSE,
 )
 _FLOAT32 = struct.Struct("f")
 ABSENT_TYPES = frozenset({"NAType", "NaTType", "MaskedConstant"})
 """The types with which pandas and numpy represent a missing value."""
+
+
+class DecimalMark(enum.Enum):
+    """What is known about a sender's numbers. It matters only for spellings that have two meanings."""
+
+    UNKNOWN = ""
+    POINT = "."
+    COMMA = ","
+    NO_THOUSANDS = "no thousands"
+    """Releases up to 0.10 read no number that has a thousands separator."""
 
 
 class ReadingValue(NamedTuple):
@@ -74,19 +101,58 @@ def to_reading_value(value: Any, *, numbers_in_text: bool = False) -> ReadingVal
     return _from_float_like(value)
 
 
-def convert_message_text(value: str) -> ReadingValue:
-    """Convert a string of a message. A number with a decimal comma or a fixed unit keeps its text too.
+def convert_message_text(value: str, decimal: DecimalMark = DecimalMark.UNKNOWN) -> ReadingValue:
+    """Convert a string of a message. A number with a decimal comma, thousands or a fixed unit keeps its text too.
 
     >>> convert_message_text("45,5 °C"), convert_message_text("2 kW")
     (ReadingValue(number=45.5, text='45,5 °C'), ReadingValue(number=None, text='2 kW'))
     """
-    match = _QUANTITY.fullmatch(value.strip()) if value < "A" else None  # The comparison spares most words the match.
+    if value >= "A":  # This spares most words the matches.
+        return _from_text(value, True)
+
+    stripped = value.strip()
+    match = _QUANTITY.fullmatch(stripped)
+    may_be_grouped = match is None or decimal is DecimalMark.COMMA
+    if may_be_grouped and (number := read_grouped_number(stripped, decimal)) is not None:
+        return ReadingValue(number, check_text(value))
     if match is not None and (match[2] or "," in value):
         return ReadingValue(float(match[1].replace(",", ".")), check_text(value))
     return _from_text(value, True)
 
 
-def convert_declared_string(value: str) -> ReadingValue:
+def read_grouped_number(text: str, decimal: DecimalMark) -> float | None:
+    """Return the number of a text that may have thousands separators, if its spelling or `decimal` settles it.
+
+    >>> [read_grouped_number(text, DecimalMark.COMMA) for text in ("1,004.82", "1.480", "1,480", "1 480", "21.5")]
+    [1004.82, 1480.0, 1.48, 1480.0, None]
+    """
+    match = _GROUPED_NUMBER.fullmatch(text)
+    if match is None or decimal is DecimalMark.NO_THOUSANDS:
+        return None
+
+    whole, separator, millions, fraction = match.groups()
+    has_both_marks = fraction is not None and separator in ".,"
+    if not has_both_marks:
+        if decimal is DecimalMark.UNKNOWN:
+            return None
+        if separator == decimal.value:
+            return None if millions else float(whole.replace(",", "."))
+    return float(f"{whole.replace(separator, '')}.{fraction or 0}")
+
+
+def needs_decimal_mark(text: str) -> bool:
+    """Return True for a number below a million that is only a text until its decimal mark is declared.
+
+    More groups are more often a list, such as the colour `255,128,255`.
+
+    >>> [needs_decimal_mark(text) for text in ("1,480 ppm", "1 480", "1.480", "1,004.82", "255,128,255")]
+    [True, True, False, False, False]
+    """
+    match = _GROUPED_NUMBER.fullmatch(text.strip())
+    return match is not None and not match["millions"] and convert_message_text(text).number is None
+
+
+def convert_declared_string(value: str, decimal: DecimalMark = DecimalMark.UNKNOWN) -> ReadingValue:
     """Convert a value whose sender has declared it a string. It keeps its text unless its number prints the same.
 
     An integer above 2^53 always keeps it.
@@ -94,7 +160,7 @@ def convert_declared_string(value: str) -> ReadingValue:
     >>> convert_declared_string("007"), convert_declared_string("7")
     (ReadingValue(number=7.0, text='007'), ReadingValue(number=7.0, text=None))
     """
-    reading = convert_message_text(value)
+    reading = convert_message_text(value, decimal)
     word = value.strip().lower()
     if not word:
         return EMPTY_TEXT

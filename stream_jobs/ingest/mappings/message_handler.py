@@ -40,6 +40,7 @@ from stream_jobs.ingest.mappings.definition.rules import Mapping
 from .counters import MappingCounters
 from .dead_letter_encoder import DeadLetterEncoder
 from .decoders.batches import DecoderInput
+from .decoding.ambiguous_numbers import AmbiguousNumber, find_in_item, find_in_uniform
 from .decoding.availability import (
     AVAILABILITY_PAYLOADS,
     BRIDGE_EVENT_TOPIC_END,
@@ -63,6 +64,7 @@ from .owner_file import OwnerFile
 TIME_PROBLEM_S = 7200.0
 """This is long enough for the problem of an hourly sender to last."""
 _COLLISION_CAUSE = "shared-device"
+_AMBIGUOUS_NUMBER_CAUSE = "ambiguous-number"
 _TIME_ALARM_INTERVAL_S = 3600.0
 _ALARM_INTERVAL_S = 60.0
 _TOPIC_NOTE_INTERVAL_S = 60.0
@@ -126,6 +128,8 @@ class MappingMessageHandler:
         self._time_alarm_at_s = 0.0
         self._problems: dict[str, _LastingProblem] = {}
         self._line_alarms_at_s: dict[str, float] = {}
+        self._ambiguous_number: AmbiguousNumber | None = None
+        """The first one since the last report. All rules have the keys that decide about it."""
 
         for warning in mapping.warnings:
             alarm(f"mapping {mapping.name}: {warning}")
@@ -342,6 +346,8 @@ class MappingMessageHandler:
                 activity.clock_offsets_us[item.device] = item.time_us - received_us
             if item.left_out:
                 self._report_skipped_values(topic, item.left_out)
+            if (item.texts or item.row) and self._ambiguous_number is None:
+                self._ambiguous_number = find_in_item(self.mapping.rules[0], topic, item)
 
         if self.decoder.device_names.collisions or self.decoder.device_names.twins:
             self._report_name_collisions()
@@ -496,6 +502,8 @@ class MappingMessageHandler:
         if self._notes_topics and not self._noted_topics.issuperset(topics):
             self._note_topics(zip(topics, items.devices, strict=False))
         self._activity.add_uniform(items, received_us, self._last_seen)
+        if self._ambiguous_number is None:
+            self._ambiguous_number = find_in_uniform(self.mapping.rules[0], topics, items)
         self._report_name_collisions()
 
     def report_activity(self) -> None:
@@ -507,6 +515,9 @@ class MappingMessageHandler:
             self._renew_time_problems()
             self._report_unread_times()
             self._report_line_warnings()
+            if self._ambiguous_number is not None:
+                self.note_problem(_AMBIGUOUS_NUMBER_CAUSE, self._ambiguous_number.describe())
+                self._ambiguous_number = None
 
     def report_late_activity(self) -> None:
         """Report the devices that a replaced handler has seen. Its successor reports what the counters show."""

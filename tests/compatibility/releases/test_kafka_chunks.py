@@ -21,6 +21,8 @@ CHUNKS = {
     "objects": ("", [*OBJECTS, '{"ratio": Infinity, "count": 2}']),
     "units": ('units = ["kW"]', OBJECTS),
     "plain": ('reading = "card"', ["007", "12E4", "45.5 °C", "inf"]),
+    "thousands": ('units = ["kW"]', ['{"total": "1,004.82"}', '{"total": "1.004,82 kW"}']),
+    "thousands in a column": ('stream = "doors"\ncolumns = { total = "float64" }', ['{"total": "1,004.82"}']),
     "tombstones": ('stream = "doors"\ncolumns = { count = "int64" }', ['{"count": 1}', '{"count": 2}', None]),
     "lines": ('format = "influx"', [f'door first="{spelling}",count=1' for spelling in SPELLINGS]),
 }

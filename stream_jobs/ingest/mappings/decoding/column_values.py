@@ -66,7 +66,7 @@ def _read_number(value: Any, column: ColumnRule, rule: MappingRule) -> int | flo
         return rule.values[value]
 
     text = _to_text(value, column)
-    reading = convert_message_text(text)
+    reading = convert_message_text(text, rule.decimal)
     if reading.text is None:
         return reading.number
     if reading.number is None:

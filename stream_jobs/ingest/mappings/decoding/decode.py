@@ -31,7 +31,7 @@ import msgspec
 from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol.names import key_to_device
 from edgewater.protocol.own_times import OWN_TIME_KEYS
-from edgewater.protocol.reading_values import looks_like_id
+from edgewater.protocol.reading_values import DecimalMark, looks_like_id, read_grouped_number
 from edgewater.protocol.streams import READINGS
 from stream_jobs.ingest.mappings.definition.rules import Mapping, MappingRule
 from stream_jobs.ingest.mappings.definition.topic_patterns import FieldGetter, NameTemplate
@@ -203,7 +203,9 @@ class MessageDecoder:
             if self.mapping.format == "influx":
                 return self.lines.decode(topic, payload, received_us, precision)
             value = self.encoding.parse(payload)
-            if type(value) is float and (route.rule.texts or payload.strip().isalnum()):
+            if type(value) is float and (
+                route.rule.texts or route.rule.decimal is DecimalMark.COMMA or payload.strip().isalnum()
+            ):
                 value = self._restore_spelling(route.rule, value, payload)
         except BinaryPayloadError as error:
             raise BinaryPayloadError(f"{error}; {describe_binary(topic, payload)}") from None
@@ -218,11 +220,13 @@ class MessageDecoder:
         return items
 
     def _restore_spelling(self, rule: MappingRule, number: float, payload: bytes) -> float | str:
-        """Return the text of a plain value if its spelling matters. JSON takes `1.10` and `12E4` for floats."""
-        if rule.columns or self.mapping.format in ("msgpack", "cbor", "avro", "protobuf", *self.mapping.decoders):
+        """Return the text of a plain value if its spelling matters. JSON takes `1.480` and `12E4` for floats."""
+        if self.mapping.format in ("msgpack", "cbor", "avro", "protobuf", *self.mapping.decoders):
             return number
         text = decode_text(payload)
-        return text if rule.texts or looks_like_id(text) else number
+        if rule.decimal is DecimalMark.COMMA and read_grouped_number(text, rule.decimal) is not None:
+            return text
+        return text if not rule.columns and (rule.texts or looks_like_id(text)) else number
 
     def decode_lines(self, topic: str, payload: bytes, received_us: int) -> DecodedLines:
         """Like `decode()`, for a message of line protocol whose good lines are used even if it has bad ones."""

@@ -69,6 +69,7 @@ class SeriesCache:
 
     def __init__(self, rule: MappingRule, decode_point: DecodePoint) -> None:
         self._converts_strings = bool(rule.values or rule.units)
+        self._decimal = rule.decimal
         self._decode_point = decode_point
         self._layouts: dict[tuple[object, ...], SeriesLayout | None] = {}
         self._known_lines: dict[tuple[str, bytes], tuple[str, str, int]] = {}
@@ -127,7 +128,7 @@ class SeriesCache:
 
             if self._converts_strings or len(value) > _STRING_CHARACTERS_MAX:
                 return None
-            number, text = convert_declared_string(value)
+            number, text = convert_declared_string(value, self._decimal)
             if number is not None:
                 numbers[name] = number
             if text is not None:

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 from edgewater.errors import DecodeError, RejectError, quote_value
 from edgewater.limits import KIB
 from edgewater.protocol.reading_values import (
+    DecimalMark,
     check_text,
     convert_declared_string,
     convert_message_text,
@@ -70,15 +71,16 @@ class TopicRoute(NamedTuple):
         if rule.units and (parts := split_unit(value))[1] in rule.units:
             bare = parts[0]
         elif self.declares_strings and value not in rule.values:
-            return convert_declared_string(value)
+            return convert_declared_string(value, rule.decimal)
         elif not value.strip() and value not in rule.values and self.keeps_empty_texts:
             return None, ""
         if bare in rule.values:
             return rule.values[bare], None
-        if bare < "A" and _MEASUREMENT.fullmatch(bare):  # The comparison spares most words the slower match.
+        # The comparison spares most words the slower match.
+        if bare < "A" and _MEASUREMENT.fullmatch(bare) and rule.decimal is not DecimalMark.COMMA:
             return float(bare), None
 
-        number, text = convert_message_text(bare)
+        number, text = convert_message_text(bare, rule.decimal)
         if number is not None and abs(number) > _EXACT_INTEGER_MAX and _INTEGER.fullmatch(bare.strip()):
             return number, bare
         if bare is value or text is None:

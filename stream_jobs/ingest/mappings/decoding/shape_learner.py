@@ -16,6 +16,7 @@ import msgspec
 from edgewater.errors import DecodeError, RejectError
 from edgewater.limits import KIB, MIB
 from edgewater.protocol.own_times import OWN_TIME_KEYS
+from edgewater.protocol.reading_values import DecimalMark
 from edgewater.system.cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
 from stream_jobs.ingest.mappings.definition.rules import MappingRule
 
@@ -109,6 +110,8 @@ class ShapeLearner:
             document = parse_payload(payload)
             if type(document) not in (dict, float, int, bool):
                 return None
+            if type(document) is not dict and route.rule.decimal is DecimalMark.COMMA:
+                return None  # The shape of a plain number would take the next payload, 1.480, for 1.48.
             plan, depends_on_topic = _make_plan(route, document)
         except DecodeError, RejectError:
             return None

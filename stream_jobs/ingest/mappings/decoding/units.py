@@ -2,7 +2,15 @@
 
 import re
 
-_NUMBER_AND_UNIT = re.compile(r"([+-]?[0-9]{1,20}(?:[.,][0-9]{1,20})?) ?([^\s0-9.,:+-]\S{0,15})")
+from edgewater.protocol.reading_values import THOUSANDS_SEPARATORS
+
+_NUMBER_AND_UNIT = re.compile(
+    rf"""
+    ( [+-]?[0-9]{{1,20}} (?:[{THOUSANDS_SEPARATORS}][0-9]{{3}}){{0,4}} (?:[.,][0-9]{{1,20}})? )
+    [ ]? ( [^\s0-9.,:+-]\S{{0,15}} )
+    """,
+    re.VERBOSE,
+)
 
 
 def split_unit(text: str) -> tuple[str, str]:

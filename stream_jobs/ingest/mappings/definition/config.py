@@ -20,6 +20,7 @@ from typing import Any
 
 from edgewater.errors import SettingsError, quote_value
 from edgewater.limits import BATCH_COLUMNS_MAX, COLUMN_NAME_CHARACTERS_MAX
+from edgewater.protocol.reading_values import DecimalMark
 from edgewater.protocol.streams import READINGS, check_user_stream
 from edgewater.settings.error_collection import skip_on_error
 from edgewater.settings.project import read_project_timezone
@@ -390,6 +391,7 @@ def _apply_overrides(rule: MappingRule, table: TomlTable, columns: tuple[ColumnR
     if table.values.get("texts"):
         changes["texts"] = TextFields(table.values["texts"], names.values())
     changes["units"] = tuple(table.values.get("units", ()))
+    changes["decimal"] = _parse_decimal_mark(table)
     changes["values"] = {**rule.values, **_parse_numbers(table, "values")}
     changes["scales"] = _parse_scales(table)
     return dataclasses.replace(rule, **changes)
@@ -404,6 +406,13 @@ def _apply_time_defaults(rule: MappingRule, table: TomlTable, preset: Preset | N
     if preset is not None and preset.ignores_bare_times:
         return dataclasses.replace(rule, ignores_bare_times=True)
     return dataclasses.replace(rule, project_zone="" if project_zone == "UTC" else project_zone)
+
+
+def _parse_decimal_mark(table: TomlTable) -> DecimalMark:
+    mark = table.text("decimal")
+    if "decimal" in table and mark not in (".", ","):
+        table.fail(f'decimal is {quote_value(mark)}; write "." if 1,480 is 1480, or "," if it is 1.48', "decimal")
+    return DecimalMark(mark)
 
 
 def _parse_numbers(table: TomlTable, key: str) -> dict[str, float]:

@@ -86,6 +86,7 @@ KEYS: Map[str, tuple[str, str]] = {
     "values": ("table", "text = the number it stands for, such as ON = 1"),
     "texts": ("list", 'fields to store only as text, such as ["card"] for the id "0004417265"'),
     "units": ("list", 'units to drop after a number, such as ["C"] for "21.5 C"'),
+    "decimal": ("text", 'the decimal mark of numbers in texts: "." reads 1,480 as 1480, and "," reads 1.480 as 1480'),
     "scale": ("table", 'reading = the factor for its values, as in { temperature = 0.1, "*.voltage" = 0.001 }'),
     "offset": ("table", "reading = the number to add to its values, after the scale"),
     "ends_offline": ("list", "readings whose values end when their device goes offline, in place of the preset's"),

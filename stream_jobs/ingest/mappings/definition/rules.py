@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from edgewater.errors import DecodeError
+from edgewater.protocol.reading_values import DecimalMark
 from edgewater.protocol.streams import READINGS
 from stream_jobs.ingest.mappings.decoders.names import is_decoder, name_registry_decoder
 from stream_jobs.ingest.mappings.decoding.scaling import ReadingScales
@@ -103,6 +104,7 @@ class MappingRule:
     """The fields that are stored only as text."""
     units: tuple[str, ...] = ()
     """The units that may follow a number in a string."""
+    decimal: DecimalMark = DecimalMark.UNKNOWN
     scales: ReadingScales | None = None
     columns: tuple[ColumnRule, ...] = ()
 

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from edgewater.limits import MIB
 from edgewater.protocol.dead_letter_records import RecordOrigin, add_origin
+from edgewater.protocol.reading_values import DecimalMark
 from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
 from stream_jobs.ingest.mappings.decoding.reading_collector import TopicRoute
 from stream_jobs.ingest.mappings.decoding.record_keys import CONTROL_BYTES, KEY_FORMAT_ADVICE
@@ -121,9 +122,10 @@ class ChunkDecoder:
         """Return the chunk as 0.10 or a release before it has read it, if that gives the batches of `plan`."""
         handler = self.handler
         decoder = handler.decoder
+        rules = tuple(dataclasses.replace(rule, decimal=DecimalMark.NO_THOUSANDS) for rule in self.mapping.rules)
         for is_before_0_10 in (False, True):
             handler.decoder = MessageDecoder(
-                dataclasses.replace(self.mapping, skip_unmatched=True),
+                dataclasses.replace(self.mapping, rules=rules, skip_unmatched=True),
                 self.settings.payload_bytes_max,
                 owners=handler.owner_file.owners,
                 route_type=EarlierTopicRoute if is_before_0_10 else TopicRoute,

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from edgewater.errors import quote_value
+from edgewater.protocol.reading_values import needs_decimal_mark
 from stream_jobs.ingest.mappings.decoding.payload_times import parse_formatted_time_us, parse_time_us
 from stream_jobs.ingest.mappings.decoding.time_formats import list_time_formats
 from stream_jobs.ingest.mappings.definition.presets import PRESETS
@@ -220,8 +221,11 @@ def check_stored_values(mapping: Mapping, traces: Sequence[Trace]) -> Iterator[F
                         positional[field] = _may_be_labelled(trace, list_path)
 
     if texts:
-        example = quote_value(next(iter(texts.values()))[0])
+        first_text = next(iter(texts.values()))[0]
+        example = quote_value(first_text)
         remedy = "have the sender publish JSON or one number on each topic, or split the text in SQL"
+        if needs_decimal_mark(first_text):
+            remedy = 'if that is one number, name its decimal mark with decimal = "." or decimal = ","'
         yield Finding("warning", f"the numbers in {list_some(texts)} are stored as text, such as {example}; {remedy}")
     if mixed := {name: reading_units for (_, name), reading_units in units.items() if len(reading_units) > 1}:
         example = " and ".join(sorted(next(iter(mixed.values()))))
