@@ -108,6 +108,11 @@ class MappingSettings:
     kafka_client: KafkaConnection = shared_section(KafkaConnection(), inherited=("bootstrap_servers",))
 
     @property
+    def partner_file_name(self) -> str:
+        """The file in the run directory that exists once the service has met a partner."""
+        return f"{self.name}.had-partner"
+
+    @property
     def ordinary_flush_interval_s(self) -> float:
         """How long rows are collected, unless `QuietRhythm` holds them."""
         return max(_FLUSH_INTERVAL_MIN_S, self.flush_interval_s or _FLUSH_INTERVAL_S)

@@ -21,15 +21,24 @@ compared by 64-bit hashes, so with a full memory one line in 10^14 is mistaken f
 import re
 from collections import OrderedDict
 from itertools import repeat
+from typing import NamedTuple
 
 from edgewater.system.clock import Clock
 from stream_jobs.ingest.mappings.definition.rules import Mapping
 
-from .last_writes import LINES_MAX, REMEMBERED_S, LastWrites, NumberedLine
+from .last_writes import LINES_MAX, LastWrites, NumberedLine
 from .writes import Write
 
+REMEMBERED_S = 3600.0
 WRITES_MAX = 10_000
 _TIMESTAMP = re.compile(rb"-?\d+")
+
+
+class SortedLines(NamedTuple):
+    new: list[NumberedLine]
+    repeated: list[NumberedLine]
+    overwritten: dict[int, list[bytes]]
+    """For the new lines that change a point, by their numbers, the lines that last wrote their fields."""
 
 
 class RetryMemory:
@@ -70,10 +79,10 @@ class RetryMemory:
         write.answer = attempt.answer
         _await_attempt(write, attempt)
 
-    def split_repeated(self, write: Write, lines: list[NumberedLine]) -> tuple[list[NumberedLine], list[NumberedLine]]:
+    def split_repeated(self, write: Write, lines: list[NumberedLine]) -> SortedLines:
         """Return the new lines and the repeated ones. The write then waits for the attempts that have the latter."""
         if write.is_duplicate:
-            return [], lines
+            return SortedLines([], lines, {})
 
         attempts = self._find_attempts(write, lines)
         # The retry of an unanswered request, or of a whole rejected one, writes nothing anew, even if another request
@@ -86,14 +95,15 @@ class RetryMemory:
         written = [line for line in lines if line[0] not in retried] if retried else lines
         points = self._last_writes.record((write.topic, write.precision), written, self._clock.monotonic_s())
 
-        repeated = points.unchanged | (attempts.keys() - points.changed)
+        repeated = points.unchanged | (attempts.keys() - points.changed.keys())
         if not repeated:
-            return lines, []
+            return SortedLines(lines, [], points.changed)
 
         write.is_retry = True
         for attempt in set(attempts.values()):
             _await_attempt(write, attempt)
-        return [line for line in lines if line[0] not in repeated], [line for line in lines if line[0] in repeated]
+        new_lines = [line for line in lines if line[0] not in repeated]
+        return SortedLines(new_lines, [line for line in lines if line[0] in repeated], points.changed)
 
     def _find_attempts(self, write: Write, lines: list[NumberedLine]) -> dict[int, Write]:
         """Return the attempts without success that had these lines with timestamps, by the line's number."""
@@ -146,6 +156,15 @@ class RetryMemory:
             if not is_full and remembered_at_s > cutoff_s:
                 return
             self.forget(oldest)
+
+    def get_points(self, mapping: Mapping) -> LastWrites:
+        return self._last_writes if mapping is self._version else LastWrites()
+
+    def restore_points(self, mapping: Mapping, points: LastWrites) -> None:
+        """Continue with the points of the previous process, unless this one has decoded a write already."""
+        if self._version is None:
+            self._version = mapping
+            self._last_writes = points
 
     def forget_points(self) -> None:
         self._last_writes = LastWrites()

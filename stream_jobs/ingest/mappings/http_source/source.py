@@ -21,6 +21,7 @@ from edgewater.limits import KIB
 from edgewater.status.ingest import MappingEntry, MappingStatus
 from stream_jobs.ingest.mappings.decoders.batches import find_decoder_problem
 from stream_jobs.ingest.mappings.decoding.decode import DecodedItem
+from stream_jobs.ingest.mappings.decoding.line_decoder import DecodedLines
 from stream_jobs.ingest.mappings.definition.rules import Mapping
 from stream_jobs.ingest.mappings.formats.line_protocol import split_lines
 from stream_jobs.ingest.mappings.message_handler import MappingMessageHandler
@@ -33,9 +34,11 @@ from .counters import RequestCounters
 from .decoded_writes import DecodedWrites
 from .last_writes import NumberedLine
 from .listen_host import choose_listen_host
+from .point_file import PointFile
 from .query_values import is_query_ignored, merge_query_values, reads_query_values
 from .relay import ConnectionRelay
 from .retries import RetryMemory
+from .rewrites import decode_changes
 from .writes import Write, WriteQueue
 
 _log = logging.getLogger(__name__)
@@ -85,8 +88,11 @@ class HttpSource(MappingSource):
         self.relay_address = self.server.relay_address
 
         self._retries = defaultdict[str, RetryMemory](lambda: RetryMemory(clock))
+        self._point_file = PointFile(context) if settings.run_dir else None
         self._decoded = defaultdict[str, DecodedWrites](lambda: DecodedWrites(log_writer.wake))
         self._remaining_lines: dict[Write, Iterator[NumberedLine]] = {}
+        self._has_drained = False
+        """Whether the service stops in order. After an error, the points may have lines whose rows are lost."""
         self._reload_at_s = 0.0
         self._unflushed: list[Write] = []
         self._flushed: list[Write] = []
@@ -112,9 +118,11 @@ class HttpSource(MappingSource):
 
     def set_roles(self, roles: dict[str, Role]) -> None:
         self._app.roles = {name: roles[name] for name in self.handlers}
-        for name in self.handlers:
+        for name, handler in self.handlers.items():
             if roles[name] is not Role.OWNER:  # Another service may change the points meanwhile.
                 self._retries[name].forget_points()
+            elif self._point_file is not None and (points := self._point_file.take_points(handler.mapping)):
+                self._retries[name].restore_points(handler.mapping, points)
 
     def is_draining(self) -> bool:
         return not self.handlers
@@ -200,6 +208,10 @@ class HttpSource(MappingSource):
             self._retries[succeeded.mapping].forget(succeeded)
 
         admitted = self.queue.admitted[name]
+        if admitted and self._point_file is not None and self._point_file.poll_deletions():
+            for retries in self._retries.values():
+                retries.forget_points()
+
         budget = TURN_BYTES
         deadline_s = self._context.clock.monotonic_s() + TURN_S
         while admitted and budget > 0:
@@ -310,15 +322,18 @@ class HttpSource(MappingSource):
         else:
             del self._remaining_lines[write]
 
-        new_lines, repeated_lines = self._retries[write.mapping].split_repeated(write, lines)
+        new_lines, repeated_lines, overwritten = self._retries[write.mapping].split_repeated(write, lines)
         if repeated_lines:
             self._skip_lines(handler, write, repeated_lines)
-        if new_lines:
-            self._decode_lines(handler, write, new_lines)
+        if overwritten and not handler.mapping.rules[0].columns:
+            self._await_earlier_writes(write)
+            self._store_lines(handler, write, decode_changes(handler, write, new_lines, overwritten))
+        elif new_lines:
+            decoded = handler.decoder.lines.decode_lines(write.topic, new_lines, write.received_us, write.precision)
+            self._store_lines(handler, write, decoded)
         return size
 
-    def _decode_lines(self, handler: MappingMessageHandler, write: Write, lines: list[NumberedLine]) -> None:
-        decoded = handler.decoder.lines.decode_lines(write.topic, lines, write.received_us, write.precision)
+    def _store_lines(self, handler: MappingMessageHandler, write: Write, decoded: DecodedLines) -> None:
         for bad in decoded.rejected:
             self._reject(handler, write, bad.payload, bad.reason, len(bad.lines))
         for line, item, place in decoded.incomplete:
@@ -327,13 +342,15 @@ class HttpSource(MappingSource):
 
     def _skip_lines(self, handler: MappingMessageHandler, write: Write, lines: list[NumberedLine]) -> None:
         """Name the bad lines among repeated ones in the answer. Earlier writes have their rows and dead letters."""
-        in_flight = (*self._flushed, *self._unflushed)
-        write.awaited.update(earlier for earlier in in_flight if earlier.version is write.version)
-
+        self._await_earlier_writes(write)
         decoded = handler.decoder.lines.decode_lines(write.topic, lines, write.received_us, write.precision)
         for bad in decoded.rejected:
             _note_rejection(write, bad.reason, len(bad.lines))
         handler.note_repeated(decoded.items)
+
+    def _await_earlier_writes(self, write: Write) -> None:
+        in_flight = (*self._flushed, *self._unflushed)
+        write.awaited.update(earlier for earlier in in_flight if earlier.version is write.version)
 
     def _collect(self, handler: MappingMessageHandler, write: Write, items: list[DecodedItem]) -> None:
         handler.count_items(write.topic, write.body, items, write.received_us)
@@ -393,9 +410,21 @@ class HttpSource(MappingSource):
                 has_work = True
         return has_work
 
+    def send_acknowledgements(self) -> None:
+        self._has_drained = True
+
     def close(self) -> None:
         self.server.stop()
         self.is_closed = True
+        if self._point_file is None or not self._has_drained:
+            return
+
+        for write in (*self._remaining_lines, *self._unflushed, *self._flushed):
+            if write.version is not None and write.version.format == "influx":
+                points = self._retries[write.mapping].get_points(write.version)
+                points.forget_lines((write.topic, write.precision), split_lines(write.body))
+        mappings = [handler.mapping for handler in self.handlers.values()]
+        self._point_file.save([(mapping, self._retries[mapping.name].get_points(mapping)) for mapping in mappings])
 
     def add_to_status(self, status: MappingStatus) -> None:
         counts = self._counters.get_counts("")

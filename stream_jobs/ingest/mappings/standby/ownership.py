@@ -65,7 +65,7 @@ class MappingOwnership:
         self._group = MappingGroup(settings, self._watchdog)
         self._network_id = read_network_id()
         self._partners: dict[str, Offer] = {}
-        self._partner_file = Path(settings.run_dir, f"{settings.name}.had-partner") if settings.run_dir else None
+        self._partner_file = Path(settings.run_dir, settings.partner_file_name) if settings.run_dir else None
         self.has_had_partner = self._partner_file is not None and os.path.exists(self._partner_file)
         self._assumes_no_partner = False
         self._owners: dict[str, str | None] = {}

@@ -1,6 +1,9 @@
 """Test which lines of line protocol are skipped after a request that was answered."""
 
+import os
 import random
+import subprocess
+import sys
 from collections import Counter
 from contextlib import closing
 from pathlib import Path
@@ -8,9 +11,10 @@ from pathlib import Path
 import pytest
 
 from stream_jobs.ingest.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.deletion_mark import marking_deletion
 from stream_jobs.ingest.mappings.http_source import last_writes
 from stream_jobs.ingest.mappings.source import Role
-from tests.unit.stream_jobs.ingest.mappings.http_source.test_source import Harness, expect_rows, make_lines
+from tests.unit.stream_jobs.ingest.mappings.http_source.test_source import MAPPINGS, Harness, expect_rows, make_lines
 
 SCOPE = ("write", "s")
 
@@ -102,10 +106,10 @@ def test_line_is_unchanged_exactly_if_it_last_wrote_all_of_its_fields():
         written.update({(point, name): fields for name in names})
 
 
-def test_line_is_remembered_for_an_hour_after_it_was_last_sent():
+def test_line_is_remembered_for_two_days_after_it_was_last_sent():
     memory = last_writes.LastWrites()
     results = []
-    for now_s in (0, 3000, 6000, 9600):
+    for now_s in (0, 170_000, 340_000, 513_000):
         memory.forget_oldest(now_s)
         results.append(is_unchanged(memory, "m v=1 10", now_s))
     assert results == [False, True, True, False]
@@ -127,3 +131,94 @@ def test_lines_that_share_a_point_are_all_forgotten(first):
 
     memory.forget_oldest(last_writes.REMEMBERED_S)
     assert not is_unchanged(memory, first, last_writes.REMEMBERED_S)
+
+
+def test_each_field_is_stored_exactly_when_its_value_changes(harness):
+    choices = random.Random(2)
+    values = {}
+    expected = Counter()
+    for _ in range(30):
+        lines = []
+        for _ in range(20):
+            timestamp = 1_767_319_445 + choices.randrange(12)
+            names = choices.sample(["a", "b", "ab", "c", "d"], choices.choice([1, 1, 2, 3]))
+            fields = {name: choices.randrange(2) for name in names}
+            lines.append(f"m,host=a {','.join(f'{name}={value}' for name, value in fields.items())} {timestamp}")
+            for name, value in fields.items():
+                expected["a", f"m.{name}", value] += values.get((timestamp, name)) != value
+                values[timestamp, name] = value
+
+        harness.call("influx", "\n".join(lines).encode())
+        assert harness.rows == expected
+
+
+def test_unchanged_field_still_names_the_device_and_is_stored_for_another_one(tmp_path):
+    keys = 'format = "influx"\ndevice = "{field:fields.id}"\nignore = ["id"]'
+    with closing(Harness(tmp_path, {"influx": keys})) as harness:
+        for fields in (b'id="a",v=1,w=1', b'id="a",v=1,w=2', b'id="b",v=1,w=2'):
+            harness.call("influx", b"m %b 1767319445" % fields)
+    assert harness.rows == Counter(
+        [("a", "m.v", 1), ("a", "m.w", 1), ("a", "m.w", 2), ("b", "m.v", 1), ("b", "m.w", 2)]
+    )
+
+
+def test_field_of_a_malformed_line_is_stored_when_it_comes_again(harness):
+    for fields in (b"v=1,w=oops", b"v=1"):
+        harness.call("influx", b"m,host=a %b 1767319445" % fields)
+    assert harness.rows == expect_rows([1])
+
+
+def run_service(folder, stored, *, in_flight=(), stops=True, mappings=MAPPINGS):
+    """Return the rows that one process stores."""
+    with closing(Harness(folder, mappings, run_dir=str(folder))) as harness:
+        harness.call("influx", make_lines(stored))
+        if in_flight:
+            harness.time_out("influx", make_lines(in_flight))
+        if stops:
+            harness.http.send_acknowledgements()
+        harness.http.close()
+    return harness.rows
+
+
+def test_durable_points_outlast_an_orderly_stop_only(tmp_path):
+    assert run_service(tmp_path, [1], in_flight=[2]) == expect_rows([1])
+    assert run_service(tmp_path, [1, 2]) == expect_rows([2])
+    assert run_service(tmp_path, [1, 2, 3], stops=False) == expect_rows([3])
+    assert run_service(tmp_path, [1]) == expect_rows([1])
+
+
+@pytest.mark.parametrize("event", ["deletion", "edit", "partner", "damage"])
+def test_saved_points_are_not_used_if_they_may_be_stale(tmp_path, event):
+    run_service(tmp_path, [1])
+    mappings = dict(MAPPINGS)
+    match event:
+        case "deletion":
+            with marking_deletion(tmp_path):
+                pass
+        case "edit":
+            mappings["influx"] += '\nignore = ["w"]'
+        case "partner":
+            (tmp_path / "mapping.had-partner").touch()
+        case "damage":
+            (tmp_path / "mapping.last-writes").write_bytes(b"\x83")
+    assert run_service(tmp_path, [1], mappings=mappings) == expect_rows([1])
+
+
+def test_deleted_readings_can_be_sent_again(tmp_path):
+    with closing(Harness(tmp_path, run_dir=str(tmp_path))) as harness:
+        with marking_deletion(tmp_path):
+            harness.call("influx", make_lines([1]))
+        for _ in range(2):
+            harness.call("influx", make_lines([1]))
+    assert harness.rows == expect_rows([1, 1])
+
+
+def test_another_process_gives_a_point_the_same_keys():
+    lines = [(1, b"m a=1 10"), (2, b"m b=1 10")]
+    memory = last_writes.LastWrites()
+    memory.record(SCOPE, lines, 0.0)
+
+    code = f"import {last_writes.__name__} as w; m = w.LastWrites(); m.record({SCOPE}, {lines}, 0.0)"
+    command = [sys.executable, "-c", f"{code}; print(m.list_saved(0.0))"]
+    output = subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": "7"}, text=True)
+    assert output.strip() == str(memory.list_saved(0.0))

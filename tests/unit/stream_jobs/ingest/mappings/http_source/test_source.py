@@ -49,15 +49,16 @@ def expect_rows(numbers):
 class Harness:
     """A mapping service whose log stores entries only when `store()` is called."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, mappings=MAPPINGS, **settings) -> None:
         self.directory = directory
         text = ""
-        for name, keys in MAPPINGS.items():
+        for name, keys in mappings.items():
             (directory / name).write_text(get_token(name))
             text += f'[[mappings]]\nname = "{name}"\nhttp_token = "file:{directory / name}"\n{keys}\n'
         self.text = text
         self.clock = ManualClock()
-        self.service = MappingService(MappingSettings(http_port=0), parse_mappings(Path("m.toml"), text), self.clock)
+        settings = MappingSettings(http_port=0, **settings)
+        self.service = MappingService(settings, parse_mappings(Path("m.toml"), text), self.clock)
         self.http = self.service._sources.get_source("influx")
         self.http.server.call_soon = lambda function, *arguments: function(*arguments)
         self.log_writer = self.service._log_writer
