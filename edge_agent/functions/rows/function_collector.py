@@ -16,10 +16,11 @@ from edge_agent.functions.ipc_messages import FunctionBatch
 from edgewater import limits
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.names import check_child, child_device
+from edgewater.protocol.own_times import SINGLE_SAMPLE, Allowances, survey_samples
 from edgewater.protocol.streams import READINGS
 
 from .readings_collector import ReadingsCollector
-from .table_collector import TableCollector, is_row
+from .table_collector import TableCollector, get_row_fields, is_row
 from .value_warnings import ValueWarnings
 
 
@@ -31,6 +32,17 @@ def _split_children(result: object) -> tuple[object, list[ChildResult]]:
         own_rows = [item for item in result if not isinstance(item, ChildResult)]
         return own_rows, [item for item in result if isinstance(item, ChildResult)]
     return result, []
+
+
+def _survey_children(children: list[ChildResult], ts_us: int) -> Allowances:
+    """Return which times count among the rows of all children."""
+    rows: list[object] = []
+    for child in children:
+        if is_row(child.result):
+            rows.append(child.result)
+        elif isinstance(child.result, (list, tuple)):
+            rows += filter(is_row, child.result[:1])  # The collector surveys the several rows of one child.
+    return survey_samples([get_row_fields(row) for row in rows], ts_us)
 
 
 class FunctionCollector:
@@ -68,10 +80,11 @@ class FunctionCollector:
     def _add_children(self, children: list[ChildResult], ts_us: int) -> Iterator[FunctionBatch]:
         if self._children is None:
             self._children = self._create_collector()
+        allowances = _survey_children(children, ts_us) if len(children) > 1 else SINGLE_SAMPLE
         for child in children:
             try:
                 self._check_child(child)
-                yield from self._children.add(child.result, ts_us, child.name, has_several_samples=len(children) > 1)
+                yield from self._children.add(child.result, ts_us, child.name, allowances=allowances)
             except RejectError as error:
                 self.notes.record_dropped_value(child.name, RejectError(f"child {quote_value(child.name)}: {error}"))
 

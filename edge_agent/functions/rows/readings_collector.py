@@ -37,6 +37,7 @@ from edge_agent.functions.ipc_messages import FunctionBatch
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol import columns, wire
 from edgewater.protocol.columns import choose_code_type
+from edgewater.protocol.own_times import SINGLE_SAMPLE, Allowances
 from edgewater.protocol.reading_values import as_integer, is_numpy_float, shorten_float32, to_reading_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 
@@ -135,13 +136,13 @@ class ReadingsCollector:
         return len(self._ts) + self._texts.rows
 
     def add(
-        self, result: object, ts_us: int, child: str = "", *, has_several_samples: bool = False
+        self, result: object, ts_us: int, child: str = "", *, allowances: Allowances = SINGLE_SAMPLE
     ) -> Iterator[FunctionBatch]:
         """Add the result of a call, and yield the batches that become full.
 
         All rows are validated before the first batch is yielded. The caller must exhaust the iterator. A collector
-        takes either only rows with the name of a `child`, or only rows without. `has_several_samples` says that the
-        call returned more than this result.
+        takes either only rows with the name of a `child`, or only rows without. `allowances` are those of all the
+        results of the call.
         """
         if result is None:
             return iter(())
@@ -150,7 +151,7 @@ class ReadingsCollector:
         if is_row(result):
             result = get_row_fields(result)
             if "ts" in result or "time" in result or "timestamp" in result:  # This is faster than a loop over the keys.
-                result, ts_us = self._apply_own_time(result, ts_us, has_several_samples)
+                result, ts_us = self._apply_own_time(result, ts_us, allowances)
             self.notes.check_device_keys(result)
         numbers: list[tuple[int, str, float]] = []
         texts: list[tuple[int, str, str]] = []
@@ -170,10 +171,10 @@ class ReadingsCollector:
         return itertools.chain(self._add_numeric_rows(numbers, child), self._add_text_rows(texts, child))
 
     def _apply_own_time(
-        self, fields: Mapping[Any, object], clock_us: int, has_several_samples: bool
+        self, fields: Mapping[Any, object], clock_us: int, allowances: Allowances
     ) -> tuple[Mapping[Any, object], int]:
         """Return the readings of a dict that has a key for a time, and their timestamp."""
-        own_time = find_row_time(fields, clock_us, has_several_samples=has_several_samples)
+        own_time = find_row_time(fields, clock_us, allowances)
         if own_time is None:
             self.notes.check_time_keys(fields)
             return fields, clock_us

@@ -27,7 +27,7 @@ from edge_agent.functions.ipc_messages import FunctionBatch
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.columns import ARRAY_TYPECODES
-from edgewater.protocol.own_times import OWN_TIME_KEYS
+from edgewater.protocol.own_times import OWN_TIME_KEYS, SINGLE_SAMPLE, Allowances, survey_samples
 from edgewater.protocol.reading_values import exact_float
 from edgewater.protocol.sibling_columns import OddCell, choose_sibling, fit_declared_type
 from edgewater.protocol.streams import UNSET_CLOCK
@@ -75,13 +75,13 @@ def get_row_fields(value: Any) -> Mapping[Any, object]:
     return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
 
 
-def _apply_own_time(raw_row: object, row: TypedRow | None, has_several_samples: bool) -> TypedRow | None:
+def _apply_own_time(raw_row: object, row: TypedRow | None, allowances: Allowances) -> TypedRow | None:
     """Return `row` with the time that its column `time` or `timestamp` gives, unless it has the key `ts`."""
     fields = get_row_fields(raw_row)
     if row is None or "ts" in fields:
         return row
     call_us, values, types, size = row
-    own_time = find_row_time(fields, call_us, has_several_samples=has_several_samples)
+    own_time = find_row_time(fields, call_us, allowances)
     return row if own_time is None else (own_time.time_us, values, types, size)
 
 
@@ -107,13 +107,13 @@ class TableCollector:
         return self._batches.rows
 
     def add(
-        self, result: object, ts_us: int, child: str = "", *, has_several_samples: bool = False
+        self, result: object, ts_us: int, child: str = "", *, allowances: Allowances = SINGLE_SAMPLE
     ) -> Iterator[FunctionBatch]:
         """Add the result of a call that started at `ts_us`, and yield the batches that become full.
 
         All rows are validated before the first batch is yielded. The caller must exhaust the iterator. A collector
-        takes either only rows with the name of a `child`, or only rows without. `has_several_samples` says that the
-        call returned more than this result.
+        takes either only rows with the name of a `child`, or only rows without. `allowances` are those of all the
+        results of the call.
         """
         if result is None:
             return iter(())
@@ -122,8 +122,9 @@ class TableCollector:
             raw_rows = list(self._iterate_rows(result))
             rows = [self._validate_row(row, ts_us, child) for row in raw_rows]
             if self._has_time_column:
-                has_several_samples = has_several_samples or len(raw_rows) > 1
-                rows = [_apply_own_time(*pair, has_several_samples) for pair in zip(raw_rows, rows, strict=True)]
+                if len(raw_rows) > 1:
+                    allowances = survey_samples([get_row_fields(row) for row in raw_rows], ts_us, allowances)
+                rows = [_apply_own_time(*pair, allowances) for pair in zip(raw_rows, rows, strict=True)]
         except BaseException:
             self._float_columns, self._column_names = saved_columns
             raise

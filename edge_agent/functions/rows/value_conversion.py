@@ -20,7 +20,7 @@ from typing import Any
 
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError, quote_value
-from edgewater.protocol.own_times import OwnTime, find_own_time, parse_time_with_offset
+from edgewater.protocol.own_times import Allowances, OwnTime, find_own_time, parse_time_with_offset
 from edgewater.protocol.reading_values import as_integer, is_complex, is_numpy_float
 from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.wall_clock.sync_check import EARLIEST_US
@@ -70,9 +70,9 @@ def convert_row_timestamp(value: Any, clock_us: int, value_warnings: ValueWarnin
     return value_warnings.convert_timestamp(number, clock_us)
 
 
-def find_row_time(fields: Mapping[Any, object], clock_us: int, *, has_several_samples: bool) -> OwnTime | None:
+def find_row_time(fields: Mapping[Any, object], clock_us: int, allowances: Allowances) -> OwnTime | None:
     """Return the time that a dict gives for itself, and its key. `clock_us` is the device's time at the call."""
-    own_time = find_own_time(fields, clock_us, has_several_samples=has_several_samples)
+    own_time = find_own_time(fields, clock_us, allowances)
     if own_time is not None and clock_us < EARLIEST_US:
         # A time near an unset clock is wrong too, and one from before the boot would be neither marked nor corrected.
         return own_time._replace(time_us=clock_us)

@@ -25,7 +25,7 @@ SET_CLOCK_US = 10**14
 """A device clock that shows a time before this one (March 1973) has not been set."""
 _SECONDS_MIN, _SECONDS_MAX = 1e9, 1e10
 _TIME_HINT = (
-    "does not set the time (for that, it must be a datetime or a text with an offset, from the last seven days; "
+    "does not set the time (for that, it must be a datetime or a text with an offset, from 2025 until now; "
     "tuples of ts, name and value take any time)"
 )
 _DEVICE_HINT = "does not set the device (for a device behind this one, return child(name, readings))"

@@ -42,7 +42,7 @@ from lake.backup import CopiedFiles, EarlierCopy, FileGoneError, find_damage
 from lake.commits import open_commits
 from lake.repair.newest_backup import BackupRecord, record_backup
 from lake.user_transactions.commit import commit_pending_rows
-from stream_jobs.ingest.mappings.owner_file import OWNERS_SUFFIX
+from stream_jobs.ingest.mappings.owner_file import OWNERS_SUFFIX, VERDICTS_SUFFIX
 from stream_jobs.worker.positions.removed_steps import list_jobs_without_steps
 
 from .folder import (
@@ -181,6 +181,7 @@ def _copy_own_files(directory: Path, target: Path) -> None:
     tops = [
         *directory.glob("run/*.kept"),
         *directory.glob(f"run/*{OWNERS_SUFFIX}"),
+        *directory.glob(f"run/*{VERDICTS_SUFFIX}"),
         *directory.glob("run/all-devices/*.kept"),
         *(path for path in sorted(directory.iterdir()) if path.name not in _EXCLUDED_NAMES),
     ]

@@ -101,6 +101,8 @@ class MappingMessageHandler:
         self.mapping = mapping
         self.counts: MappingCounters = predecessor.counts if predecessor else MappingCounters()
         self.owner_file = owner_file or OwnerFile("", mapping.name, alarm, clock)
+        if predecessor is not None and predecessor.mapping.name != mapping.name:
+            self.owner_file.owners.verdicts.copy_mapping(predecessor.mapping.name, mapping.name)
         self.decoder = MessageDecoder(mapping, payload_bytes_max, owners=self.owner_file.owners)
         if predecessor is not None and predecessor.mapping.format == mapping.format:
             self.decoder.sparkplug = predecessor.decoder.sparkplug

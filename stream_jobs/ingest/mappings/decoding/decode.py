@@ -7,15 +7,15 @@ Every preset and format goes through the same stages:
 
 1. The format parses the payload (`formats/`).
 2. The preset or `items` splits it into messages (`vendors/`, `items.py`).
-3. This module finds the device and the time of each message (`live_times.py`).
+3. This module finds the device and the time of each message (`live_times.py`, `clock_judge.py`).
 4. The mapping's keys select, name and convert its values (`reading_collector.py`, or `column_values.py`).
 
 A value that cannot be a reading is listed in the first item's `left_out`, and the other values are still used. A
 message that has none of the mapped fields is rejected, unless the mapping has `skip_unmatched` (`unmatched.py`).
 
 Guarantees: any bytes give either rows or a DecodeError. The same message and time of receipt always give the same
-rows, except that Sparkplug B depends on earlier births, and some presets' devices on who came first
-(`device_owners.py`).
+rows, except that Sparkplug B depends on earlier births, some presets' devices on who came first
+(`device_owners.py`), and times on the verdict that holds for that receipt (`time_verdicts.py`).
 
 Limits: the payload size is an argument. A message has at most DEPTH_MAX levels of nesting, READINGS_MAX readings and
 ITEMS_MAX objects. An object that does not fit into a batch becomes several items.
@@ -30,7 +30,6 @@ import msgspec
 
 from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol.names import key_to_device
-from edgewater.protocol.own_times import OWN_TIME_KEYS
 from edgewater.protocol.reading_values import DecimalMark, looks_like_id, read_grouped_number
 from edgewater.protocol.streams import READINGS
 from stream_jobs.ingest.mappings.definition.rules import Mapping, MappingRule
@@ -41,6 +40,7 @@ from stream_jobs.ingest.mappings.formats.sparkplug_nodes import SparkplugNodes
 from stream_jobs.ingest.mappings.vendors.senml import is_senml, unpack_senml
 from stream_jobs.ingest.mappings.vendors.vendor_records import RECORD_NAME, VendorRecord, split_record
 
+from .clock_judge import ClockJudge
 from .column_fields import find_column_fields
 from .column_values import CellValue, build_row, fill_key_columns
 from .decoded_items import ITEM_BYTES_MAX, ITEM_READINGS_MAX, ITEMS_MAX, DecodedItem, UniformItems
@@ -51,16 +51,8 @@ from .item_order import resolve_in_message
 from .items import Item, split_items, to_places
 from .json_fast_path import JsonFastPath
 from .line_decoder import DecodedLines, LineDecoder
-from .live_times import (
-    MessageTimes,
-    NamedTime,
-    TimeFault,
-    TimeProblem,
-    find_own_time_us,
-    is_local,
-    join_time,
-    read_named_time,
-)
+from .live_times import MessageTimes, NamedTime, TimeFault, TimeProblem, join_time, read_named_time
+from .message_dating import apply_own_times, choose_message_zone
 from .partial_letters import fits_into_letter
 from .payload_times import DstTime
 from .payloads import BinaryPayloadError, check_payload_size, decode_text, find_field
@@ -73,7 +65,6 @@ __all__ = ["DecodedItem", "MessageDecoder", "UniformItems"]
 
 TOPIC_CACHE_SIZE = 131_072
 _CACHED_CHARACTERS_MAX = 256
-_OWN_TIME_KEYS = frozenset(OWN_TIME_KEYS)
 
 
 def _allows_fast_path(rule: MappingRule) -> bool:
@@ -150,6 +141,7 @@ class MessageDecoder:
         self._owned_topics: dict[str, list[str]] = {}
         """The topics whose routes have a device from `_owners`, by that device."""
         self._owners.add_cache(self)
+        self.clocks = ClockJudge(self._owners.verdicts, mapping.name, self.time_problems)
         # The fast path for lines converts strings without asking the route.
         self.lines = LineDecoder(mapping, payload_bytes_max, self.decode_value, has_fast_path=route_type is TopicRoute)
         self.uniform = UniformDecoder(self, is_enabled=only_paths is None)
@@ -179,17 +171,18 @@ class MessageDecoder:
 
             if route.fast_path is not None and (result := route.fast_path.read(payload, route.reading)) is not None:
                 rule = route.rule
-                fields, numbers, texts, size, has_time_text = result
+                fields, numbers, texts, size, has_time_key = result
                 device = route.device or self.resolve_device(rule, topic, functools.partial(find_field, fields))
                 time: NamedTime = None
                 if rule.time:
                     value = find_field(fields, rule.time) if "." in rule.time else fields.get(rule.time)
                     time = read_named_time(value, rule, rule.timezone)
-                    if rule.project_zone and type(value) is str and is_local(value, time, received_us, rule):
-                        self.time_problems[TimeFault.LOCAL] = TimeProblem(TimeFault.LOCAL, rule, topic, value)
-                        time = read_named_time(value, rule, rule.project_zone)
-                elif has_time_text and rule.finds_own_time:
-                    time = find_own_time_us(fields, received_us, has_several_samples=False)
+                    if rule.project_zone and type(value) is str and type(time) is int:
+                        judge = self.clocks.get_named_judge(rule)
+                        if (zone := judge.choose_zone(rule, topic, (device,), value, time, received_us)) != "UTC":
+                            time = read_named_time(value, rule, zone)
+                elif has_time_key and rule.finds_own_time:
+                    time = self.clocks.date_object(rule, device, fields, received_us, payload)
 
                 if time is None:
                     return [DecodedItem(device, received_us, True, numbers, (), size, texts)]
@@ -214,7 +207,7 @@ class MessageDecoder:
         except RejectError as error:
             raise DecodeError(str(error)) from None
 
-        items = self.decode_value(topic, value, received_us)
+        items = self.decode_value(topic, value, received_us, payload)
         if items and items[0].left_out:
             return _check_letter_size(items, payload)
         return items
@@ -281,8 +274,8 @@ class MessageDecoder:
             items += [msgspec.structs.replace(item, left_out_paths=()) for item in later_items]
         return items
 
-    def decode_value(self, topic: str, value: Any, received_us: int) -> list[DecodedItem]:
-        """Like `decode()`, for a payload that is already parsed."""
+    def decode_value(self, topic: str, value: Any, received_us: int, sent: bytes | None = None) -> list[DecodedItem]:
+        """Like `decode()`, for a payload that is already parsed. `sent` is that payload."""
         try:
             route = self.routes.get(topic) or self.get_route(topic)
             if route is None:
@@ -296,7 +289,7 @@ class MessageDecoder:
             if len(messages) > ITEMS_MAX:
                 raise DecodeError(f"array of {len(messages)} objects; at most {ITEMS_MAX} are taken")
 
-            items = self._decode_messages(route, topic, messages, value, received_us)
+            items = self._decode_messages(route, topic, messages, value, received_us, sent)
         except DecodeError:
             raise
         except RejectError as error:
@@ -307,25 +300,18 @@ class MessageDecoder:
         return items
 
     def _decode_messages(
-        self, route: TopicRoute, topic: str, messages: list[Any], payload: Any, received_us: int
+        self, route: TopicRoute, topic: str, messages: list[Any], payload: Any, received_us: int, sent: bytes | None
     ) -> list[DecodedItem]:
         """Decode the objects or plain values into which `payload` was split."""
         left_out = LeftOut(self._only_paths)
         rule = route.rule
         times = MessageTimes() if rule.time else None
-        outer_us = None
-        if (
-            rule.items
-            and rule.finds_own_time
-            and type(payload) is dict
-            and not payload.keys().isdisjoint(_OWN_TIME_KEYS)
-        ):
-            outer_us = find_own_time_us(payload, received_us, _has_several_objects(messages))
 
         items: list[DecodedItem] = []
+        origins: list[int] = []
         value_count = 0
-        for message in messages:
-            item = self._decode_item(route, topic, message, payload, received_us, left_out, times, messages, outer_us)
+        for index, message in enumerate(messages):
+            item = self._decode_item(route, topic, message, payload, received_us, left_out, times)
             left_out.index += 1
             if item is None:
                 continue
@@ -335,13 +321,18 @@ class MessageDecoder:
                 raise DecodeError(describe_too_many_readings())
             if item.bytes > ITEM_BYTES_MAX or len(item.readings) + len(item.texts) > ITEM_READINGS_MAX:
                 items += item.split()
+                origins += [index] * (len(items) - len(origins))
             else:
                 items.append(item)
+                origins.append(index)
 
-        if times is not None and times.values and (local_time := times.find_local_time(received_us, rule)):
-            self.time_problems[TimeFault.LOCAL] = TimeProblem(TimeFault.LOCAL, rule, topic, local_time)
-            local_rule = dataclasses.replace(rule, timezone=rule.project_zone, project_zone="")
-            return self._decode_messages(route._replace(rule=local_rule), topic, messages, payload, received_us)
+        if times is None and rule.finds_own_time:
+            items = apply_own_times(self.clocks, rule, items, origins, messages, payload, received_us, sent)
+        elif times is not None and times.values:
+            zone = choose_message_zone(self.clocks, rule, topic, [item.device for item in items], times, received_us)
+            if zone != "UTC":
+                local_route = route._replace(rule=dataclasses.replace(rule, timezone=zone, project_zone=""))
+                return self._decode_messages(local_route, topic, messages, payload, received_us, sent)
 
         if len(items) > 1 and rule.timezone != "UTC":
             items = resolve_in_message(items, rule.timezone)
@@ -378,6 +369,7 @@ class MessageDecoder:
     def forget_sender(self, device: str) -> None:
         """Forget who has used the name, so that a sender whose rows are not stored takes it from nobody."""
         self.device_names.forget(device)
+        self.clocks.forget_evidence(device)
         if self.mapping.has_owners:
             self._owners.release(self.mapping.preset, device)
 
@@ -453,13 +445,10 @@ class MessageDecoder:
         received_us: int,
         left_out: LeftOut,
         times: MessageTimes | None,
-        messages: list[Any],
-        outer_us: int | None,
     ) -> DecodedItem | None:
         """Decode one object or plain value from `payload`, or return None if nothing in it is mapped.
 
-        `times` is None if the rule names no time. `messages` are all objects or values of the payload, and `outer_us`
-        is the time that it gives around them, although nobody named it.
+        `times` is None if the rule names no time.
         """
         rule = route.rule
         nested = value if isinstance(value, Item) else None
@@ -481,12 +470,10 @@ class MessageDecoder:
         device = route.device
         if not device and rule.identity is None:
             device = self.resolve_device(rule, topic, field)
-        measured_us: int | DstTime | None = outer_us
+        measured_us: int | DstTime | None = None
         unreadable = ""
         if times is not None:
             measured_us, unreadable = self._read_item_time(rule, topic, field, times)
-        elif rule.finds_own_time and type(value) is dict and not _OWN_TIME_KEYS.isdisjoint(value):
-            measured_us = find_own_time_us(value, received_us, _has_several_objects(messages)) or outer_us
 
         dst_time = None
         if type(measured_us) is DstTime:
@@ -542,7 +529,7 @@ class MessageDecoder:
             self.time_problems[TimeFault.UNREADABLE] = TimeProblem(TimeFault.UNREADABLE, rule, topic, str(value))
             return None, str(value)
 
-        if rule.project_zone and type(time) is int:
+        if rule.project_zone and type(time) is int and (type(value) is str or rule.time_format):
             times.values[time] = value
         return time, ""
 
@@ -552,11 +539,6 @@ def _check_letter_size(items: list[DecodedItem], payload: bytes) -> list[Decoded
     if items and items[0].left_out and not fits_into_letter(items[0].left_out_paths, payload):
         raise DecodeError(f"{len(items[0].left_out)} values cannot be readings: {items[0].left_out[0]}")
     return items
-
-
-def _has_several_objects(messages: list[Any]) -> bool:
-    values = [message.value if type(message) is Item else message for message in messages[:2]]
-    return [*map(type, values)] == [dict, dict]
 
 
 def _split_payload(route: TopicRoute, topic: str, value: Any, received_us: int) -> tuple[TopicRoute, list[Any]]:

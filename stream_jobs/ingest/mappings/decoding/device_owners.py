@@ -22,6 +22,8 @@ from edgewater.system.clock import Clock, SystemClock
 from edgewater.text.name_patterns import make_matcher
 from stream_jobs.ingest.mappings.definition.topic_patterns import to_device_name
 
+from .time_verdicts import TimeVerdicts
+
 OWNERS_MAX = 100_000
 _DIGEST_CHARACTERS = 8
 
@@ -64,7 +66,8 @@ class DeviceOwners:
     """The owners that one process knows. It is thread-safe.
 
     Attributes:
-        version: Grows with every change.
+        version: Grows with every change of the owners.
+        verdicts: What is known of the devices' clocks. It is stored, shared and forgotten along with their names.
     """
 
     def __init__(
@@ -84,6 +87,7 @@ class DeviceOwners:
         self._deleted_us: Mapping[str, int] = {}
         self._deletions: list[tuple[Callable[[str], object], int]] = []
         self._is_full = False
+        self.verdicts = TimeVerdicts(self._is_forgotten_at, alert)
         self.adopt(owners)
 
     def add_cache(self, cache: _NameCache) -> None:
@@ -165,11 +169,15 @@ class DeviceOwners:
             self._deletions = [(make_matcher((pattern,)), until_us) for pattern, until_us in deleted_us.items()]
             for owner in filter(self._is_forgotten, self.list_owners()):
                 self.release(owner.preset, owner.device)
+        self.verdicts.drop_forgotten()
 
     def _is_forgotten(self, owner: DeviceOwner) -> bool:
-        if any(owner.since_us <= times_us.get(owner.device, -1) for times_us in self._forgotten_us):
+        return self._is_forgotten_at(owner.device, owner.since_us)
+
+    def _is_forgotten_at(self, device: str, since_us: int) -> bool:
+        if any(since_us <= times_us.get(device, -1) for times_us in self._forgotten_us):
             return True
-        return any(owner.since_us <= until_us and matches(owner.device) for matches, until_us in self._deletions)
+        return any(since_us <= until_us and matches(device) for matches, until_us in self._deletions)
 
     def list_owners(self) -> list[DeviceOwner]:
         with self._lock:

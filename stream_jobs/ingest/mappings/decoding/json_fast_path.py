@@ -54,8 +54,8 @@ class _ObjectLayout(NamedTuple):
     """Pairs of (reading name, index of its value), where the values are in the order of `_flatten()`."""
     bytes: int
     """The size of the readings in a batch, if all are numbers."""
-    has_time_text: bool = False
-    """Whether one of OWN_TIME_KEYS has a text."""
+    has_time_key: bool = False
+    """Whether it has one of OWN_TIME_KEYS."""
 
 
 _UNSUPPORTED = _ObjectLayout(-1, (), 0)
@@ -78,7 +78,7 @@ class JsonFastPath:
         self, payload: bytes, reading: str
     ) -> tuple[dict[str, Any], dict[str, float], dict[str, str], int, bool] | None:
         """Return None for the general path, or else the object, its numbers and texts, their size in a batch, and
-        whether one of OWN_TIME_KEYS has a text.
+        whether it has one of OWN_TIME_KEYS.
         """
         if not 0 < len(payload) <= PAYLOAD_BYTES_MAX or payload[0] != _BRACE:
             return None
@@ -92,7 +92,7 @@ class JsonFastPath:
             values = [*document.values()]
         else:
             values, inner_names = _flatten(document)
-        quotes, fields, size, has_time_text = self._get_layout(document, values, inner_names, reading)
+        quotes, fields, size, has_time_key = self._get_layout(document, values, inner_names, reading)
         if payload.count(_QUOTE) != quotes:
             return None  # The layout is not supported, or a field may be there twice.
 
@@ -120,7 +120,7 @@ class JsonFastPath:
 
         if size > ITEM_BYTES_MAX or (texts and len(numbers) + len(texts) > ITEM_READINGS_MAX):
             return None  # The general path splits the item.
-        return document, numbers, texts, size, has_time_text
+        return document, numbers, texts, size, has_time_key
 
     def _get_layout(
         self, document: dict[str, Any], values: list[Any], inner_names: Sequence[tuple[str, ...]], reading: str
@@ -153,8 +153,8 @@ class JsonFastPath:
             return _UNSUPPORTED
 
         fields = tuple((name, int(index)) for name, index in readings.items())
-        has_time_text = any(type(document.get(key)) is str for key in OWN_TIME_KEYS)
-        return _ObjectLayout(_count_quotes(values), fields, size, has_time_text)
+        has_time_key = any(key in document for key in OWN_TIME_KEYS)
+        return _ObjectLayout(_count_quotes(values), fields, size, has_time_key)
 
 
 def _count_quotes(values: list[Any]) -> int:

@@ -2,39 +2,35 @@
 
 A bare time is a text without an offset.
 
-Guarantees: only the message and its time of receipt decide, so a message that is delivered again gets the same times.
+Guarantees: only the message and its time of receipt decide here. `clock_judge.py` adds what is known of the sender.
 """
 
 import enum
-import itertools
-from collections.abc import Sequence
-from typing import Any, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 from edgewater.errors import RejectError, quote_value
-from edgewater.protocol.own_times import OWN_TIME_KEYS, find_own_time, read_own_time
 from stream_jobs.ingest.mappings.definition.rules import MappingRule
 from stream_jobs.ingest.mappings.definition.topic_patterns import FieldGetter, NameTemplate
 
 from .payload_times import (
     DstTime,
-    ParsedTimes,
     convert_formatted_time,
     is_bare_time,
     is_readable_time,
     load_offsets,
     parse_time,
     parse_time_us,
-    parse_times_us,
 )
 from .time_formats import list_time_formats
 
-_LOCAL_TOLERANCE_US = 120_000_000
+LIVE_TOLERANCE_US = 120_000_000
 _ZONE_DISTANCE_MAX_US = 15 * 3_600_000_000
 
 
 class TimeFault(enum.StrEnum):
     LOCAL = "local-time"
     UNREADABLE = "unreadable-time"
+    WRONG = "wrong-time"
 
 
 type NamedTime = int | DstTime | Literal[TimeFault.UNREADABLE] | None
@@ -48,13 +44,23 @@ class TimeProblem(NamedTuple):
     rule: MappingRule
     topic: str
     text: str
+    device: str = ""
+    field: str = ""
+    """The device and the unnamed field whose time is wrong."""
 
     def describe(self) -> str:
         """Return the problem and its remedy. They follow the mapping's name in a sentence."""
+        if self.fault is TimeFault.WRONG:
+            return (
+                f"gives the rows of {self.device} the time of receipt, because the time in {quote_value(self.field)} "
+                f'has stopped or stayed behind, and is {quote_value(self.text)}; add time = "{self.field}" to it if '
+                'that is the time of the measurement, or else time = ""'
+            )
+
         example = f"in {quote_value(self.rule.time)}, such as {quote_value(self.text)} on {quote_value(self.topic)}"
         if self.fault is TimeFault.LOCAL:
             return (
-                f"gets local times without an offset {example}, and would store one that arrives late as UTC; "
+                f"gets local times without an offset {example}, and may store one that arrives late as UTC; "
                 f'if all its senders use local time, add timezone = "{self.rule.project_zone}" to it'
             )
 
@@ -85,19 +91,19 @@ class MessageTimes:
         self._taken_texts.add((device, prefix, text))
         return is_first
 
-    def find_local_time(self, received_us: int, rule: MappingRule) -> str | None:
-        """Return the newest time if it shows the project's local time of receipt."""
+    def find_newest(self, received_us: int, rule: MappingRule) -> int:
+        """Return the key of the newest time in `values`."""
         highest_us = max(self.values)
-        if not _LOCAL_TOLERANCE_US < abs(highest_us - received_us) < _ZONE_DISTANCE_MAX_US:
-            return None
+        if not LIVE_TOLERANCE_US < abs(highest_us - received_us) < _ZONE_DISTANCE_MAX_US:
+            return highest_us
 
         # In autumn's repeated hour, the newest time need not be the highest.
         offset_before_us, offset_after_us = load_offsets(rule.project_zone).find_both(highest_us)
         candidates_us = self.values if offset_before_us > offset_after_us else (highest_us,)
         for utc_us in candidates_us:
             if is_local(self.values[utc_us], utc_us, received_us, rule):
-                return str(self.values[utc_us])
-        return None
+                return utc_us
+        return highest_us
 
 
 def read_named_time(value: object, rule: MappingRule, timezone: str) -> NamedTime:
@@ -107,24 +113,24 @@ def read_named_time(value: object, rule: MappingRule, timezone: str) -> NamedTim
         return None
 
     time = parse_time(time_value, timezone, rule.keeps_old_times)
-    if time is None and _is_unreadable(value, rule):
+    if time is None and is_unreadable(value, rule):
         return TimeFault.UNREADABLE
     return time
 
 
 def is_local(value: object, utc_us: NamedTime, received_us: int, rule: MappingRule) -> bool:
     """Return True if `value`, which is `utc_us` if it is read as UTC, shows the project's local time of receipt."""
-    if type(utc_us) is not int or not _LOCAL_TOLERANCE_US < abs(utc_us - received_us) < _ZONE_DISTANCE_MAX_US:
+    if type(utc_us) is not int or not LIVE_TOLERANCE_US < abs(utc_us - received_us) < _ZONE_DISTANCE_MAX_US:
         return False
     if rule.time_format:
         value = convert_formatted_time(value, rule.time_format)
 
     # A number or a text with an offset is the same in any zone, so it is still too far from the receipt.
     local_us = parse_time_us(value, rule.project_zone, received_us)
-    return local_us is not None and abs(local_us - received_us) <= _LOCAL_TOLERANCE_US
+    return local_us is not None and abs(local_us - received_us) <= LIVE_TOLERANCE_US
 
 
-def _is_unreadable(value: object, rule: MappingRule) -> bool:
+def is_unreadable(value: object, rule: MappingRule) -> bool:
     """Return True for a text that is no time at all. That of an unset clock is a time, although not a valid one."""
     if type(value) is not str or not value.strip():
         return False
@@ -139,54 +145,3 @@ def join_time(parts: NameTemplate, topic: str, field: FieldGetter) -> str | None
         return parts.fill(topic, field)
     except RejectError:
         return None
-
-
-def find_own_time_us(fields: dict[str, Any], received_us: int, has_several_samples: bool) -> int | None:
-    own_time = find_own_time(fields, received_us, has_several_samples=has_several_samples)
-    return None if own_time is None else own_time.time_us
-
-
-def read_time_columns(
-    rule: MappingRule, fields: dict[str, list[Any]], received_us: Sequence[int], *, is_one_message: bool
-) -> ParsedTimes | None:
-    """Return the time of each object, whose fields are in columns. Return None if only `decode()` can date them."""
-    if not rule.time or rule.time not in fields:
-        keys = [key for key in OWN_TIME_KEYS if key in fields] if rule.finds_own_time else []
-        has_several_samples = is_one_message and len(received_us) > 1
-        return _find_own_times([fields[key] for key in keys], received_us, has_several_samples=has_several_samples)
-
-    values = fields[rule.time]
-    has_texts = type(values[0]) is str
-    if has_texts and rule.ignores_bare_times:
-        bare_texts = {*filter(is_bare_time, {*values})}
-        values = [None if text in bare_texts else text for text in values]
-
-    parsed = parse_times_us(values, rule.timezone, received_us, rule.keeps_old_times)
-    if parsed.has_repeated_time and is_one_message:
-        return None  # `decode()` looks at the order of the items.
-    if has_texts and _has_doubtful_text(rule, values, parsed, received_us):
-        return None
-    return parsed
-
-
-def _find_own_times(columns: list[list[Any]], received_us: Sequence[int], *, has_several_samples: bool) -> ParsedTimes:
-    """Return the time that the first such column gives for each object, or else its time of receipt."""
-    times_us = [*received_us]
-    untimed = [*range(len(times_us))]
-    for column in columns:
-        candidates, untimed = untimed, []
-        for index in candidates:
-            time_us = read_own_time(column[index], received_us[index], has_several_samples=has_several_samples)
-            if time_us is None:
-                untimed.append(index)
-            else:
-                times_us[index] = time_us
-    return ParsedTimes(times_us, untimed)
-
-
-def _has_doubtful_text(rule: MappingRule, texts: list[Any], parsed: ParsedTimes, received_us: Sequence[int]) -> bool:
-    """Return True if one of the times may not mean what it reads as, so that only `decode()` can date its message."""
-    if rule.project_zone and any(map(is_local, texts, parsed.times_us, received_us, itertools.repeat(rule))):
-        return True
-    invalid_texts = {texts[index] for index in parsed.invalid_indexes}
-    return any(_is_unreadable(text, rule) for text in invalid_texts)

@@ -1,7 +1,7 @@
 """Decode messages of one shape together: those in a run from MQTT, the records of Kafka, or an array's objects. No I/O.
 
 Guarantees: the items are exactly those that `MessageDecoder.decode()` gives. Whatever needs more, such as a dead letter
-or a report about its time, is left to that method. The messages of each device keep their order, also across topics.
+or a local time, is left to that method. The messages of each device keep their order, also across topics.
 """
 
 import functools
@@ -18,10 +18,11 @@ from stream_jobs.ingest.mappings.definition.topic_patterns import FieldGetter
 from stream_jobs.ingest.mappings.formats.encodings import Encoding, skip_json_header
 from stream_jobs.ingest.mappings.vendors.senml import is_senml
 
+from .clock_judge import ClockJudge
 from .decoded_items import ITEMS_MAX, UniformItems, make_picker
 from .json_fast_path import PAYLOAD_BYTES_MAX
 from .json_shapes import JsonShape, ObjectColumns
-from .live_times import read_time_columns
+from .message_dating import read_time_columns
 from .ordered_groups import group_in_order
 from .payloads import parse_payload
 from .reading_collector import READINGS_MAX, TopicRoute
@@ -37,6 +38,7 @@ _split_array = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 class _GeneralDecoder(Protocol):
     mapping: Mapping
+    clocks: ClockJudge
     encoding: Encoding
     record_keys: RecordKeys
     skips_json_header: bool
@@ -170,7 +172,7 @@ class UniformDecoder:
 
         if (columns := shape.read_columns(group.objects, b" ".join(group.payloads))) is None:
             return None
-        items = self._to_items(rule, group.topics, devices, columns, group.received_us)
+        items = self._to_items(rule, group.topics, devices, columns, group.received_us, group.payloads)
         return None if items is None else items.name_reading(group.names)
 
     # Kafka's records
@@ -214,7 +216,7 @@ class UniformDecoder:
             return None
         if (columns := learned.shape.read_columns(objects, b" ".join(payloads))) is None:
             return None
-        items = self._to_items(rule, topics, devices, columns, received_us)
+        items = self._to_items(rule, topics, devices, columns, received_us, payloads)
         return None if items is None else items.name_reading([learned.name])
 
     def _decode_rows(
@@ -237,7 +239,9 @@ class UniformDecoder:
         if (columns := convert_objects(rule, objects, general.record_keys, topics, received_us)) is None:
             return None
 
-        items = self._to_items(rule, topics, devices, ObjectColumns(len(objects), fields, {}, {}, 0), received_us)
+        items = self._to_items(
+            rule, topics, devices, ObjectColumns(len(objects), fields, {}, {}, 0), received_us, payloads
+        )
         if items is None:
             return None
         return items._replace(cells=columns.cells, row_bytes=columns.row_bytes, has_odd_cells=columns.has_odd_cells)
@@ -268,7 +272,13 @@ class UniformDecoder:
         if count > ITEMS_MAX or count * len(columns.readings) > READINGS_MAX:
             return None
         items = self._to_items(
-            route.rule, [topic] * count, [route.device] * count, columns, [received_us] * count, is_one_message=True
+            route.rule,
+            [topic] * count,
+            [route.device] * count,
+            columns,
+            [received_us] * count,
+            [payload] * count,
+            is_one_message=True,
         )
         return None if items is None else items.name_reading([forecast.elements.name])
 
@@ -293,18 +303,29 @@ class UniformDecoder:
         devices: list[str],
         columns: ObjectColumns,
         received_us: Sequence[int],
+        payloads: Sequence[bytes],
         *,
         is_one_message: bool = False,
     ) -> UniformItems | None:
         """Add the devices and the times to the readings. `devices` are those of the topics' routes."""
-        times = read_time_columns(rule, columns.fields, received_us, is_one_message=is_one_message)
-        if times is None:
-            return None
         if not all(devices):
             try:
                 devices = self._resolve_devices(rule, topics, columns.fields)
             except RejectError:
                 return None  # `decode()` reports the reason.
+
+        times = read_time_columns(
+            self._general.clocks,
+            rule,
+            topics,
+            devices,
+            columns.fields,
+            received_us,
+            payloads,
+            is_one_message=is_one_message,
+        )
+        if times is None:
+            return None
         return UniformItems(
             devices, times.times_us, times.invalid_indexes, columns.readings, columns.bytes, texts=columns.texts
         )

@@ -400,7 +400,8 @@ def _apply_overrides(rule: MappingRule, table: TomlTable, columns: tuple[ColumnR
 def _apply_time_defaults(rule: MappingRule, table: TomlTable, preset: Preset | None, project_zone: str) -> MappingRule:
     """Return `rule` with what applies to live messages in place of a missing `time` or `timezone`."""
     if preset is None and "time" not in table:
-        return dataclasses.replace(rule, finds_own_time=True)
+        other_zone = "" if project_zone == "UTC" or "timezone" in table else project_zone
+        return dataclasses.replace(rule, finds_own_time=True, project_zone=other_zone)
     if not rule.time or "timezone" in table:
         return rule
     if preset is not None and preset.ignores_bare_times:

@@ -66,7 +66,7 @@ class MappingRule:
     ignores_bare_times: bool = False
     """Whether the time of receipt replaces a time without an offset, because the senders keep no backlog."""
     finds_own_time: bool = False
-    """Whether a recent time under a usual key dates a row, because nobody has set `time`."""
+    """Whether a time under a usual key dates a row, because nobody has set `time`."""
     keeps_old_times: bool = False
     """Whether a time before 2000 is valid, as it is in an import."""
     reading: NameTemplate = field(default_factory=lambda: NameTemplate("{-1}"))
@@ -203,6 +203,11 @@ class Mapping:
     def has_owners(self) -> bool:
         """Whether a device's name belongs to the first sender that uses it."""
         return self.rules[0].identity is not None
+
+    @property
+    def judges_clocks(self) -> bool:
+        """Whether a row's time may depend on its device's earlier messages; see `clock_judge.py`."""
+        return any(rule.finds_own_time or (rule.time and rule.project_zone) for rule in self.rules)
 
     @property
     def has_key_column(self) -> bool:

@@ -14,9 +14,10 @@ import msgspec
 
 from stream_jobs.failover import LinkReport, select_able_members
 from stream_jobs.ingest.mappings.decoding.device_owners import DeviceOwner
+from stream_jobs.ingest.mappings.decoding.time_verdicts import TimeVerdict
 from stream_jobs.ingest.mappings.subscription_record import SubscriptionRecord
 
-from .shared_owners import select_shared
+from .shared_owners import select_shared, select_shared_verdicts
 
 
 class Claim(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -63,9 +64,10 @@ class Offer(msgspec.Struct, frozen=True, omit_defaults=True):
 
     It begins with `hash_claims()`, by which a member recognizes its claims after an older leader has dropped fields.
     """
+    time_verdicts: tuple[TimeVerdict, ...] = ()
 
     def hash_claims(self) -> str:
-        claims = msgspec.json.encode((*self.claims, *self.device_owners), order="deterministic")
+        claims = msgspec.json.encode((*self.claims, *self.device_owners, *self.time_verdicts), order="deterministic")
         return hashlib.sha256(claims).hexdigest()[:16]
 
     def find_rival(self, claim: Claim) -> Claim | None:
@@ -81,6 +83,7 @@ class Election(msgspec.Struct, frozen=True):
     owners: dict[str, dict[str, str]] = {}
     device_owners: tuple[DeviceOwner, ...] = ()
     """Those of all members. They are removed from `offers`, which would repeat them."""
+    time_verdicts: tuple[TimeVerdict, ...] = ()
 
 
 def elect_owners(offers: Mapping[str, Offer]) -> Election:
@@ -96,8 +99,11 @@ def elect_owners(offers: Mapping[str, Offer]) -> Election:
             winners.append((member, claim))
 
     device_owners = select_shared(owner for offer in offers.values() for owner in offer.device_owners)
-    short_offers = {member: msgspec.structs.replace(offer, device_owners=()) for member, offer in offers.items()}
-    return Election(short_offers, owners, device_owners)
+    verdicts = select_shared_verdicts(verdict for offer in offers.values() for verdict in offer.time_verdicts)
+    short_offers = {
+        member: msgspec.structs.replace(offer, device_owners=(), time_verdicts=()) for member, offer in offers.items()
+    }
+    return Election(short_offers, owners, device_owners, verdicts)
 
 
 def _rank_candidate(offers: Mapping[str, Offer], member: str, claim: Claim) -> tuple[bool, int, int, bool, str]:

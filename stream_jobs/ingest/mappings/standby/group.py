@@ -53,7 +53,7 @@ class MappingGroup:
         self.generation = 0
         self.problem = ""
         self.is_needed_for_names = False
-        """Whether to join even without a claim, to share the owners of device names."""
+        """Whether to join even without a claim, to share the owners of device names and the verdicts on clocks."""
 
     @property
     def is_confirmed(self) -> bool:

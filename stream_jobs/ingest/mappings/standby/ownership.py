@@ -10,7 +10,7 @@ and notices if the broker has lost the session.
 A lone `edgewater up` elects only the mappings of Kafka. Its broker is its own, and an equal address or token does not
 prove that another site has the same source. The hosts of a cluster also elect those of outside brokers; see
 `placement.py`. A service without an elected mapping joins the group only in a cluster, to agree with the other hosts on
-which sender has each device's name (`shared_owners.py`).
+which sender has each device's name, and whose clock is right (`shared_owners.py`).
 """
 
 import logging
@@ -100,7 +100,7 @@ class MappingOwnership:
         self._time_unknown_sessions(claims, is_log_ready=is_log_ready)
         self._shared_owners.update(time.monotonic())
         self._group.is_needed_for_names = self._is_in_cluster and any(
-            mapping.has_owners for mapping in sources.mappings
+            mapping.has_owners or mapping.judges_clocks for mapping in sources.mappings
         )
         self._update_offer(claims)
         self._group.tick(is_log_ready=is_log_ready)
@@ -132,6 +132,7 @@ class MappingOwnership:
             self._adopted = election
             if len(election.offers) > 1:  # A lone service's offer may have names that it has freed since.
                 self._sources.owner_file.owners.adopt(election.device_owners)
+                self._sources.owner_file.owners.verdicts.adopt(election.time_verdicts)
 
     def _place_mappings(self) -> None:
         if self._is_in_cluster and (mappings := self._sources.mappings) != self._placed:
@@ -210,6 +211,7 @@ class MappingOwnership:
             group.generation,
             relay_address=relay_address,
             device_owners=self._shared_owners.offered,
+            time_verdicts=self._shared_owners.offered_verdicts,
         )
 
     def _find_owner(self, claim: Claim) -> str | None:

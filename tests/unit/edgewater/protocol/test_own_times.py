@@ -6,7 +6,7 @@ from zoneinfo import ZoneInfo
 import pandas as pd
 import pytest
 
-from edgewater.protocol.own_times import find_own_time, read_own_time
+from edgewater.protocol.own_times import Allowance, find_own_time, read_own_time, survey_samples
 
 NOW = datetime(2026, 3, 14, 12, tzinfo=UTC)
 NOW_S = int(NOW.timestamp())
@@ -35,11 +35,11 @@ def test_recent_time_with_an_offset_counts(value):
     ids=lambda value: ascii(value)[:30],
 )  # fmt: skip
 def test_value_that_names_no_recent_instant_does_not_count(value):
-    assert read_own_time(value, NOW_US, has_several_samples=True) is None
+    assert read_own_time(value, NOW_US, Allowance(numbers=True, future=True)) is None
 
 
-@pytest.mark.parametrize(("edge", "outward"), [(timedelta(days=-7), -1), (timedelta(minutes=1), 1)])
-def test_time_counts_from_a_week_before_to_a_minute_after(edge, outward):
+@pytest.mark.parametrize(("edge", "outward"), [(datetime(2025, 1, 1, tzinfo=UTC) - NOW, -1), (timedelta(minutes=1), 1)])
+def test_time_counts_from_2025_to_a_minute_ahead(edge, outward):
     assert read_own_time(NOW + edge, NOW_US) == NOW_US + edge.total_seconds() * 1_000_000
     assert read_own_time(NOW + edge + timedelta(microseconds=outward), NOW_US) is None
 
@@ -47,7 +47,7 @@ def test_time_counts_from_a_week_before_to_a_minute_after(edge, outward):
 @pytest.mark.parametrize("number", [NOW_S - 3600, NOW_S - 3600.0, (NOW_S - 3600) * 1000, HOUR_AGO_US * 1000])
 def test_number_counts_only_among_several_samples(number):
     assert find_own_time({"ts": number}, NOW_US) is None
-    assert find_own_time({"ts": number}, NOW_US, has_several_samples=True) == ("ts", HOUR_AGO_US)
+    assert find_own_time({"ts": number}, NOW_US, survey_samples([{"ts": number}] * 2, NOW_US)) == ("ts", HOUR_AGO_US)
 
 
 def test_first_key_with_such_a_time_wins():

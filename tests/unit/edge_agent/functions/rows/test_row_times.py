@@ -91,6 +91,22 @@ def test_numbers_date_several_rows_or_children():
         assert list_times(child("north", samples[0]), stream) == [CALL]
 
 
+@pytest.mark.parametrize("convert", [datetime.isoformat, datetime.timestamp], ids=["text", "number"])
+@pytest.mark.parametrize("days", [[-30, -20, -1], [1, 2, 10]], ids=["backlog", "forecast"])
+def test_several_samples_keep_their_times_together(convert, days):
+    times = [CALL + timedelta(days=day) for day in days]
+    samples = [{"level": 3, "time": convert(time)} for time in times]
+    assert list_times(samples, "levels") == times
+    for stream in STREAMS:
+        assert list_times([child("north", sample) for sample in samples], stream) == times
+
+
+def test_several_uptimes_or_copies_of_a_local_time_get_the_time_of_the_call():
+    uptimes = [{"level": 3, "time": 22 * 86_400_000 + step} for step in (0, 1000)]
+    assert list_times(uptimes, "levels") == [CALL]
+    assert list_times([{"level": level, "time": CALL + HOUR} for level in (3, 4)], "levels") == [CALL]
+
+
 def test_explicit_ts_has_any_age_and_wins_over_another_key():
     old = datetime(2020, 1, 1, tzinfo=UTC)
     for ts in (old, old.timestamp(), old.isoformat()):

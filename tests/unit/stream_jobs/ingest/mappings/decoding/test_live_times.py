@@ -68,7 +68,8 @@ def decode_times(keys, value, *, zone=CHICAGO, topic="t", now_s=NOW_S):
     ("fields", "expected_s"),
     [
         ({"ts": format_aware(NOW_S - 7 * DAY_S)}, -7 * DAY_S),
-        ({"ts": format_aware(NOW_S - 7 * DAY_S - 1)}, 0),
+        ({"ts": format_aware(NOW_S - 400 * DAY_S)}, -400 * DAY_S),
+        ({"ts": "2024-12-31T23:59:59Z"}, 0),
         ({"time": format_aware(NOW_S + 60)}, 60),
         ({"time": format_aware(NOW_S + 61)}, 0),
         ({"ts": "soon", "timestamp": format_aware(NOW_S - 9)}, -9),
@@ -77,7 +78,7 @@ def decode_times(keys, value, *, zone=CHICAGO, topic="t", now_s=NOW_S):
         ({"inner": {"ts": format_aware(NOW_S - 9)}}, 0),
     ],
 )
-def test_unnamed_time_dates_a_message_only_if_it_is_recent_and_has_an_offset(keys, fields, expected_s):
+def test_unnamed_time_dates_a_message_only_if_it_is_since_2025_and_has_an_offset(keys, fields, expected_s):
     assert decode_times(PLAIN + keys, {**fields, "v": 1}) == [expected_s]
     assert decode_times(f'{PLAIN}time = ""\n{keys}', {**fields, "v": 1}) == [0]
 

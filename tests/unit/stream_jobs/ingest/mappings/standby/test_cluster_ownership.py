@@ -181,10 +181,13 @@ def test_every_host_serves_http_and_a_further_one_replaces_the_first_hosts_addre
     start: Start, monkeypatch: pytest.MonkeyPatch, membership: mock.Mock
 ) -> None:
     monkeypatch.setenv("TOKEN", "a-token-of-some-length")
-    text = '[[mappings]]\nname = "hook"\nhttp_token = "env:TOKEN"\ndevice = "d"\n'
+    text = '[[mappings]]\nname = "hook"\nhttp_token = "env:TOKEN"\ndevice = "d"\ntime = ""\n'
     server = mock.Mock()
     monkeypatch.setattr("stream_jobs.ingest.mappings.http_source.server.HttpServer", server)
     for host, address in (("first", "192.0.2.1"), ("b", "192.0.2.1"), ("b", "127.0.0.1")):
         assert tick(start(host, text, site="plant", http_host=address, http_allow_plain=True)) == {"hook": "owner"}
     assert [call.args[1] for call in server.call_args_list] == ["192.0.2.1", "b", "127.0.0.1"]
     membership.assert_not_called()
+
+    tick(start("b", text.replace('time = ""', ""), site="plant", http_host="127.0.0.1", http_allow_plain=True))
+    membership.assert_called_once()  # The hosts tell each other whose clock is right.
