@@ -55,7 +55,7 @@ def _widen_scan(scan: Scan) -> Scan:
 def _widen_step(step: Shift | Neighbors) -> Shift | Neighbors:
     if isinstance(step, Neighbors) or max(abs(step.low), abs(step.high)) <= HOUR_US:
         return step
-    return Shift(step.low - CLOCK_CHANGE_MARGIN_US, step.high + CLOCK_CHANGE_MARGIN_US, step.window)
+    return replace(step, low=step.low - CLOCK_CHANGE_MARGIN_US, high=step.high + CLOCK_CHANGE_MARGIN_US)
 
 
 def _list_columns(source: Source) -> tuple[Column, ...]:

@@ -11,9 +11,10 @@ from lake.query.syntax.sql_parser import parse_sql
 from lake.query.syntax.syntax_tree import find_argument, walk_syntax_tree
 
 _SERIES_VERSION = 3
-# These rules of `counter_increase` have versions of their own, so that correcting one recomputes no other table.
-_LIFETIME_VERSION = 2
-_GUESS_VERSION = 1
+# The rules of `counter_increase` have versions of their own, so that correcting one recomputes no other table.
+_LIFETIME_VERSION = 3
+_GUESS_VERSION = 2
+_DAILY_VERSION = 1
 _RESTARTS_POSITION = 9
 # Earlier releases have stored what this search finds, so it must also keep matching within strings.
 _SERIES_CALL = re.compile(rf'\b({"|".join(SERIES_COLUMNS)})"?\s*\(', re.IGNORECASE)
@@ -30,6 +31,8 @@ def list_macro_versions(sql: str) -> tuple[tuple[str, int], ...]:
         versions.append(("lifetime totals", _LIFETIME_VERSION))
     if None in rules:
         versions.append(("guessed restarts", _GUESS_VERSION))
+    if "daily" in rules:
+        versions.append(("daily counters", _DAILY_VERSION))
     return tuple(versions)
 
 

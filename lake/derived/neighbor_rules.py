@@ -213,12 +213,16 @@ def plan_series(call: Node, rows: Scope) -> Scope:
     # Only a literal zone gets the margin for clock changes.
     window = shift_of_bucket(read_interval(every), zones) if all("literal" in item for item in zones) else None
     gap = read_interval(max_gap)
+    macro = call["function"]["function_name"]
     lineage = Lineage()
     if time is not None and window is not None and gap is not None and gap.shortest >= 0:
-        shift = Shift(window.low - gap.longest, window.high + gap.longest, window.window)
+        # A counter's row can be overtaken by one that is dated up to `max_gap` earlier (see `overtaken_rows.py`).
+        may_skip_rows = macro == "counter_increase" and (rows.is_open or rows.find(["received_at"]) is not None)
+        lookback = gap.longest if may_skip_rows else 0
+        shift = Shift(window.low - gap.longest, window.high + gap.longest, window.window, lookback)
         lineage = rows.columns[time].lineage.extend((shift,))
 
-    time_name, *value_names = SERIES_COLUMNS[call["function"]["function_name"]]
+    time_name, *value_names = SERIES_COLUMNS[macro]
     return Scope(
         [
             Column("device", Lineage(device.lineage.device_scans), device_tables=device.device_tables),

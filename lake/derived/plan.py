@@ -21,11 +21,15 @@ class Shift:
     """A result at time t depends on input from t + `low` to t + `high`, both included.
 
     `window` is the length that the user wrote, without the margins for time zones.
+
+    `lookback` is a further time before `low`, whose rows only decide which of the later ones count. It is read and
+    watched for changes. But retention need not keep it, so it moves no horizon, and is no part of a plan's shape.
     """
 
     low: int
     high: int
     window: int = 0
+    lookback: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -241,7 +241,7 @@ class Slicer:
         change = span
         for step in reversed(scan.reach):
             if isinstance(step, Shift):
-                span = span.widen(-step.high, -step.low)
+                span = span.widen(-step.high, step.lookback - step.low)
             else:
                 has_only_additions = self._has_only_additions(scan.source, step, change)
                 span = self._search(scan, step).find_affected(span, has_only_additions=has_only_additions)
@@ -269,7 +269,7 @@ class Slicer:
             return Span(BEFORE_ALL, AFTER_ALL, span.devices)
         for step in scan.reach:
             span = (
-                span.widen(step.low, step.high)
+                span.widen(step.low - step.lookback, step.high)
                 if isinstance(step, Shift)
                 else self._search(scan, step).find_needed(span)
             )

@@ -30,8 +30,8 @@ from lake.commits import Commits
 from lake.devices.last_seen import find_start_of_future, query_seen_times
 from lake.query.engine import run_query
 from lake.snapshots.internal_snapshot import InternalSnapshot
+from lake.tables.future_rows import SEEN_AT_SQL
 from lake.tables.schema import BUILTIN_TABLES
-from lake.views.future_rows import SEEN_AT_SQL
 
 DEFAULT_JOB = "readings"
 FILES_READ_MAX = 64

@@ -5,7 +5,7 @@ from `readings`), `readings_text` and at most `TABLES_READ_MAX` tables of other 
 the lake's last arrival have a budget of their own. A device that is in none of those files is looked up in the older
 ones, or in their summaries, and has a count of 0. If its readings have expired too, it is read from the hours.
 
-A row that is ahead (see `views/future_rows.py`) counts at its arrival. Minutes have no arrival times, so they are
+A row that is ahead (see `tables/future_rows.py`) counts at its arrival. Minutes have no arrival times, so they are
 compared with the raw readings, but only while they are ahead of the last arrival.
 """
 
@@ -25,10 +25,10 @@ from lake.query.raw_rows import raw_rows_source
 from lake.query.relations import Relation
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.snapshots.snapshot_files import sort_newest_first
+from lake.tables.future_rows import AHEAD_US, SEEN_AT_SQL
 from lake.tables.schema import BUILTIN_TABLES, STORED_HOURS
 from lake.tables.sql_quoting import quote_literal
 from lake.views.file_summaries import list_complete_summaries, measure_time_range
-from lake.views.future_rows import AHEAD_US, SEEN_AT_SQL
 from lake.views.latest_view import build_candidates
 
 ROWS_READ_MAX = 10_000_000

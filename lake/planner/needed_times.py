@@ -130,7 +130,8 @@ class NeededTimes:
             margin_us += len(scan.reach) * DAY_US
 
         shift = sum_shifts(scan.reach)
-        return results.widen(shift.low - margin_us, shift.high + margin_us)
+        lookback_us = sum(step.lookback for step in scan.reach if isinstance(step, Shift))
+        return results.widen(shift.low - lookback_us - margin_us, shift.high + margin_us)
 
     def _require(self, source: Source, span: Span) -> None:
         """Note that the statement needs the rows of `source` in `span`, and those from which they are computed."""

@@ -22,7 +22,7 @@ from lake.query.caches.result_cache import query_if_changed
 from lake.query.engine import QueryLimits, run_query
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.stores.retries import read_parquet
-from lake.views.future_rows import AHEAD_US
+from lake.tables.future_rows import AHEAD_US
 from lake.views.latest_view import build_candidates
 
 _ADDED_FILES_MAX = 8

@@ -23,10 +23,10 @@ from typing import TYPE_CHECKING
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.query.relations import Relation
+from lake.tables.future_rows import IS_AHEAD_SQL, SEEN_AT_SQL
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.records import Column
 from lake.views.file_summaries import list_complete_summaries
-from lake.views.future_rows import IS_AHEAD_SQL, SEEN_AT_SQL
 
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot

@@ -15,10 +15,10 @@ from lake.commits import Commits, open_commits
 from lake.devices.erasure import erase_device
 from lake.maintenance import summary_writer
 from lake.query.engine import QueryLimits, run_query
+from lake.tables.future_rows import SEEN_AT_SQL
 from lake.tables.schema import READINGS, READINGS_TEXT
 from lake.tables.staging import PositionUpdate
 from lake.views import latest_rows
-from lake.views.future_rows import SEEN_AT_SQL
 from lake.views.latest_rows import read_latest_rows
 from lake.views.latest_view import WINNER_FIRST, build_candidates
 

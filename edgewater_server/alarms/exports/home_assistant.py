@@ -25,8 +25,8 @@ from lake.devices.expectation import is_retired
 from lake.devices.reading_settings import CounterRestarts, get_counter_restarts
 from lake.devices.selector import Selector
 from lake.snapshots.internal_snapshot import InternalSnapshot
+from lake.tables.future_rows import IS_AHEAD_SQL, SEEN_AT_SQL
 from lake.tables.sql_quoting import quote_literal
-from lake.views.future_rows import IS_AHEAD_SQL, SEEN_AT_SQL
 
 PUBLISH_INTERVAL_S = 2.0
 _LOOKBACK = timedelta(days=1)

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from edgewater_server.alarms.definition.config_types import Change
-from lake.views.future_rows import AHEAD_US
+from lake.tables.future_rows import AHEAD_US
 
 _AHEAD_S = AHEAD_US / 1e6
 _CLOCK_PERIOD_S = 300.0

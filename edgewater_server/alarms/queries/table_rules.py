@@ -35,8 +35,8 @@ from lake.query.engine import QueryLimits, run_query
 from lake.query.errors import QueryTimeoutError, QueryValueError
 from lake.snapshots.catalog import list_upstream_names
 from lake.snapshots.internal_snapshot import InternalSnapshot
+from lake.tables.future_rows import AHEAD_US, SEEN_AT_SQL
 from lake.tables.sql_quoting import quote_identifier, quote_literal
-from lake.views.future_rows import AHEAD_US, SEEN_AT_SQL
 
 
 class FailingDevicesError(QueryValueError):

@@ -24,8 +24,8 @@ from lake.query.caches.per_file_cache import query_per_file
 from lake.query.engine import QueryLimits, run_internal_query, run_query
 from lake.query.raw_rows import raw_rows_source
 from lake.snapshots.internal_snapshot import InternalSnapshot
+from lake.tables.future_rows import IS_AHEAD_SQL, SEEN_AT_SQL
 from lake.tables.schema import HOURS, STORED_HOURS
-from lake.views.future_rows import IS_AHEAD_SQL, SEEN_AT_SQL
 from lake.views.latest_view import WINNER_FIRST, build_candidates
 
 from .local_days import LocalDays

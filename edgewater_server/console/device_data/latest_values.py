@@ -12,8 +12,8 @@ from typing import NamedTuple, TypedDict
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.query.engine import QueryLimits, run_query
 from lake.snapshots.internal_snapshot import InternalSnapshot
+from lake.tables.future_rows import AHEAD_US, IS_AHEAD_SQL, SEEN_AT_SQL
 from lake.views.file_summaries import list_complete_summaries, read_time_ranges
-from lake.views.future_rows import AHEAD_US, IS_AHEAD_SQL, SEEN_AT_SQL
 from lake.views.latest_view import LATEST, build_latest_relations
 
 ROWS_READ_MAX = 2_000_000

@@ -13,8 +13,8 @@ from edgewater_server.alarms.evaluation.value_sources import explain_unusable_co
 from lake.devices.reading_settings import get_reading_setting, parse_limit
 from lake.planner.expired_rows import find_complete_from_s, format_local_time
 from lake.snapshots.internal_snapshot import InternalSnapshot
+from lake.tables.future_rows import SEEN_AT_SQL
 from lake.tables.schema import BUILTIN_TABLES
-from lake.views.future_rows import SEEN_AT_SQL
 
 from .device_history import (
     MEMORY_BYTES,

@@ -18,10 +18,10 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.schema import HOURS, STORED_HOURS
 
 from .counter_events import HOUR_S, STEP_COLUMNS, RuleNeeds, build_doubling_test
-from .macro_input import CONTEXT_S, Reading, Series, select_partials
+from .macro_input import COUNTER_CONTEXT_S, Reading, Series, select_partials
 from .periods import Period, query_rows
 
-_SPAN_MAX_S = CONTEXT_S // 2
+_SPAN_MAX_S = COUNTER_CONTEXT_S // 2
 """The readings that are given to the macro lie closer than this, or it would take the time between them for a gap."""
 
 
@@ -45,8 +45,8 @@ def query_needed_hours(
     snapshot: InternalSnapshot, series: Series, period: Period, edges_s: Sequence[float], needs: RuleNeeds
 ) -> dict[Reading, NeededHours]:
     """Return the hours from which the counters' use between the sorted `edges_s` of `period` follows."""
-    context_end_s = period.end_s + CONTEXT_S
-    hours = _select_hours(snapshot, series, period.start_s - CONTEXT_S, context_end_s)
+    context_end_s = period.end_s + COUNTER_CONTEXT_S
+    hours = _select_hours(snapshot, series, period.start_s - COUNTER_CONTEXT_S, context_end_s)
     needed = dict.fromkeys(series.readings, NeededHours([], [], [], context_end_s))
 
     for row in query_rows(snapshot, _build_sql(hours, period, _add_edges(edges_s), needs)):

@@ -4,7 +4,7 @@ A verdict on the time from a to b uses only the readings from b - max_gap to a +
 `earliest_us` and `latest_us`. So a result depends only on the readings within `max_gap` of it.
 """
 
-from lake.query.macros.series_spans import GAP_US
+from lake.query.macros.series_spans import COUNTER_GAP_US
 
 NEIGHBORS = 32
 """How many changes a verdict looks at on each side."""
@@ -14,7 +14,7 @@ DAY_US = 24 * HOUR_US
 WEEK_US = 7 * DAY_US
 MONTH_US = 30 * DAY_US
 YEAR_US = 365 * DAY_US
-REACH_US = f"coalesce({GAP_US}, {1000 * YEAR_US})"
+REACH_US = f"coalesce({COUNTER_GAP_US}, {1000 * YEAR_US})"
 
 
 def is_in_reach(time_us: str, suspect: str) -> str:

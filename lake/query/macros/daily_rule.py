@@ -19,7 +19,7 @@ Limits: the work is a few sorts, even if every other reading falls.
 # ruff: noqa: S608 - the SQL is put together from constants
 
 from lake.query.macros.counter_spans import COUNTER_SPANS
-from lake.query.macros.series_spans import GAP_US
+from lake.query.macros.series_spans import COUNTER_GAP_US
 
 _HOUR_US = 3600 * 10**6
 _HALF_DAY_US = 12 * _HOUR_US
@@ -31,10 +31,10 @@ _MARGIN_US = 2 * _LINK_US
 """The readings within this time of a disturbance decide where it begins and ends."""
 _LONGEST_US = _LONGEST_DAY_US - _MARGIN_US
 """The longest disturbance of which both ends can be seen from within it, with the shortest `max_gap`."""
-_REACH_US = f"coalesce({GAP_US}, {1000 * 365 * _LONGEST_DAY_US})"
+_REACH_US = f"coalesce({COUNTER_GAP_US}, {1000 * 365 * _LONGEST_DAY_US})"
 _SERIES = "series AS (PARTITION BY device, name ORDER BY start_us)"
 
-GAP_IS_TOO_SHORT = f"{GAP_US} < {_LONGEST_DAY_US}"
+GAP_IS_TOO_SHORT = f"{COUNTER_GAP_US} < {_LONGEST_DAY_US}"
 """The condition that `max_gap` is shorter than the time from one reset to the next can be."""
 
 # A reset from above half of `rollover` looks like an overflow, but the counter was not about to reach the modulus.

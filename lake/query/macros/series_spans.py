@@ -5,7 +5,8 @@ span within one window and within the period from `since` to `until`. The SQL re
 `every`, `max_gap`, `timezone`, `since` and `until`. Conditions on those are constant, so DuckDB's optimizer removes
 them. The macros of values that hold also have `rows_again`, which `lake/planner/repeatable_inputs.py` sets.
 
-Guarantees: a piece depends only on the readings within `max_gap` of it, which the planner relies on.
+Guarantees: a piece depends only on the readings within `max_gap` of it, which the planner relies on. A counter's
+readings themselves depend on the rows within `max_gap` before them (see `overtaken_rows.py`).
 """
 
 # ruff: noqa: S608 - the SQL is put together from constants
@@ -15,16 +16,20 @@ from lake.query.macros.local_clock import DUCKDB_BUCKET, SESSION_ZONE, follows_c
 UNAVAILABLE_TEXTS = ("unavailable", "unknown")
 """The texts, in any case, with which a device says that a reading has no value."""
 FINITE_NUMBER = "CASE WHEN isfinite(value::DOUBLE) THEN value::DOUBLE END"
-GAP_US = "epoch_us(coalesce(max_gap::INTERVAL, CASE WHEN since IS NOT NULL THEN INTERVAL 30 DAY END))"
+GAP_DAYS = 30
+COUNTER_GAP_DAYS = 35
+"""A meter that is read monthly needs 31 days, and is not always read on the same day."""
+_GAP_US = "epoch_us(coalesce(max_gap::INTERVAL, CASE WHEN since IS NOT NULL THEN INTERVAL {} DAY END))"
+GAP_US = _GAP_US.format(GAP_DAYS)
 """The length of the longest span, or NULL for no limit. With `since` there is one, so that old rows are not read."""
+COUNTER_GAP_US = _GAP_US.format(COUNTER_GAP_DAYS)
 NO_ROWS = "edgewater_no_rows"
 """The default of `rows_again`, which is an empty table."""
 
-_GAP = f"to_microseconds({GAP_US})"
 _SINCE = "since::TIMESTAMPTZ"
 _UNTIL = "until::TIMESTAMPTZ"
 _ORDER = 'epoch, seq, "row"'
-_OPTIONAL_COLUMNS = 'NULL AS unset_clock, NULL AS text, NULL AS epoch, NULL AS seq, NULL AS "row"'
+_OPTIONAL_COLUMNS = 'NULL AS unset_clock, NULL AS received_at, NULL AS text, NULL AS epoch, NULL AS seq, NULL AS "row"'
 
 _ZONE = f"coalesce(timezone, {SESSION_ZONE})"
 _CLOCK = f"CASE WHEN {follows_clock('every')} THEN {_ZONE} ELSE 'UTC' END"
@@ -38,9 +43,9 @@ def is_unavailable(text: str) -> str:
 
 
 def select_readings(
-    value: str, merge: str, *, ends: str = "false", later_wins: str = "true", holds: str = "false"
+    value: str, merge: str, *, ends: str = "false", later_wins: str = "true", holds: str = "false", gap_us: str = GAP_US
 ) -> str:
-    """Return a SELECT of `device`, `name`, `ts` and `value`, with one row for each series and time.
+    """Return a SELECT of `device`, `name`, `ts`, `value` and the last `received_at`, for each series and time.
 
     It has the readings within the longest span of the period. All arguments are SQL.
 
@@ -50,16 +55,17 @@ def select_readings(
         ends: The condition that a row without a value ends the previous one. It becomes a reading of NULL.
         later_wins: The condition that of rows with equal times, the one that the device stored last counts.
         holds: The condition that a value holds until the next, so that no reading after the period matters.
+        gap_us: The length of the longest span.
     """
-    last_time = f"CASE WHEN {holds} THEN {_UNTIL} ELSE {_UNTIL} + {_GAP} END"
-    rows = f"{_select_valid_rows('rows', value, ends)} AND ({last_time} IS NULL OR ts <= {last_time})"
+    last_time = f"CASE WHEN {holds} THEN {_UNTIL} ELSE {_UNTIL} + to_microseconds({gap_us}) END"
+    rows = f"{_select_valid_rows('rows', value, ends, gap_us)} AND ({last_time} IS NULL OR ts <= {last_time})"
     if holds != "false":
-        rows = _skip_superseded_rows(rows, f"{_select_valid_rows('rows_again', value, ends)} AND {holds}")
+        rows = _skip_superseded_rows(rows, f"{_select_valid_rows('rows_again', value, ends, gap_us)} AND {holds}")
 
     # Values that come from one row, such as an array's, have no order among them. A row that lacks the order of the
     # others was written by a transaction. It wins, as it does in `wide` and `latest`.
     return f"""
-        SELECT device, name, ts,
+        SELECT device, name, ts, max(received_at) AS received_at,
             CASE WHEN NOT ({later_wins}) OR min(hash({_ORDER})) = max(hash({_ORDER})) THEN {merge}(reading)
                 WHEN bool_and(has_order) THEN arg_max_null(reading, ({_ORDER}, reading))
                 ELSE {merge}(CASE WHEN NOT has_order THEN reading END) END AS value
@@ -67,15 +73,16 @@ def select_readings(
         GROUP BY device, name, ts"""
 
 
-def _select_valid_rows(table: str, value: str, ends: str) -> str:
+def _select_valid_rows(table: str, value: str, ends: str, gap_us: str) -> str:
     """Return a SELECT of the rows of `table` that count, from the longest span before the period on."""
     # A row with an unset clock would begin a span of decades.
     rows = f"""
         SELECT device, name, ts::TIMESTAMPTZ AS ts, {value} AS reading, {ends} AS is_end, {_ORDER},
-            epoch IS NOT NULL AND seq IS NOT NULL AS has_order
+            epoch IS NOT NULL AND seq IS NOT NULL AS has_order, TRY_CAST(received_at AS TIMESTAMPTZ) AS received_at
         FROM (FROM query_table({table}) UNION ALL BY NAME SELECT {_OPTIONAL_COLUMNS} WHERE false)
         WHERE ts IS NOT NULL AND unset_clock IS NULL"""
-    return f"FROM ({rows}) WHERE (reading IS NOT NULL OR is_end) AND (since IS NULL OR ts >= {_SINCE} - {_GAP})"
+    first_time = f"{_SINCE} - to_microseconds({gap_us})"
+    return f"FROM ({rows}) WHERE (reading IS NOT NULL OR is_end) AND (since IS NULL OR ts >= {first_time})"
 
 
 def _skip_superseded_rows(rows: str, rows_again: str) -> str:
@@ -93,7 +100,7 @@ def _skip_superseded_rows(rows: str, rows_again: str) -> str:
         WHERE held.last_ts IS NULL OR candidate.ts >= held.last_ts"""
 
 
-def select_spans(readings: str, *, holds: str = "false") -> str:
+def select_spans(readings: str, *, holds: str = "false", gap_us: str = GAP_US) -> str:
     """Return a SELECT of the `readings` with `span_number`, `next_value`, and `next_ts`, at which each one's span ends.
 
     `next_ts` is NULL after the last reading and before a gap. But if there is an `until`, and the condition `holds` is
@@ -104,8 +111,8 @@ def select_spans(readings: str, *, holds: str = "false") -> str:
         SELECT *, lead(value) OVER series AS next_value, row_number() OVER series AS span_number,
             lag(ts) OVER series AS previous_ts,
             CASE WHEN {holds} AND until IS NOT NULL
-                    THEN least({following}, make_timestamptz(epoch_us(ts) + {GAP_US}), {_UNTIL})
-                WHEN {GAP_US} IS NULL OR epoch_us({following}) - epoch_us(ts) <= {GAP_US} THEN {following}
+                    THEN least({following}, make_timestamptz(epoch_us(ts) + {gap_us}), {_UNTIL})
+                WHEN {gap_us} IS NULL OR epoch_us({following}) - epoch_us(ts) <= {gap_us} THEN {following}
             END AS next_ts
         FROM ({readings}) WINDOW series AS (PARTITION BY device, name ORDER BY ts)"""
 

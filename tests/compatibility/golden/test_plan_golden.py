@@ -23,7 +23,12 @@ from stream_jobs.jobs.final_definitions import plan_final_table
 
 GOLDEN = Path(__file__).parent / "derived" / "plans.jsonl"
 ZONES = ("UTC", "Europe/Vienna")
-CORRECTED = ("series: lifetime total", "series: counter_increase", "bounded: counter with a tolerance")
+CORRECTED = (
+    "series: lifetime total",
+    "series: daily counter",
+    "series: counter_increase",
+    "bounded: counter with a tolerance",
+)
 """The release stored wrong results for these queries, so they have another fingerprint, but the same other hashes."""
 
 

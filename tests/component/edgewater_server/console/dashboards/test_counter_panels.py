@@ -1,7 +1,7 @@
 """Counters' panels read few rows. They are compared with `counter_increase` over all raw rows."""
 
 import random
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pyarrow as pa
 import pytest
@@ -118,6 +118,37 @@ def test_return_from_a_dip_of_a_daily_counter_is_read_although_it_does_not_doubl
     assert use["total"] == pytest.approx(0.92 * (24 - 1 / 60))
 
 
+@pytest.mark.parametrize("restarts", extended_except([None, NEVER, DAILY], None))
+def test_meter_has_its_use_after_its_clock_is_set_back(tmp_path, restarts) -> None:
+    # Each has a reporting interval, and the lead of its clock until a time.
+    meters = {
+        "zone": (20, 2 * HOUR_S, 30 * HOUR_S),
+        "sparse": (300, HOUR_S + 10, 30 * HOUR_S),
+        "minutes": (10, 300, 30 * HOUR_S + 600),
+        "just now": (60, 9 * HOUR_S, 47 * HOUR_S),
+        "still fast": (60, HOUR_S, 99 * HOUR_S),
+    }
+    rows = []
+    for device, (interval_s, lead_s, corrected_s) in meters.items():
+        points = [(at_s, 5 + at_s / HOUR_S) for at_s in range(12 * HOUR_S, 48 * HOUR_S + 1, interval_s)]
+        for (at_s, _), row in zip(points, make_rows(device, "energy", points), strict=True):
+            lead = timedelta(seconds=lead_s if at_s < corrected_s else 0)
+            rows.append(row | {"ts": row["ts"] + lead, "received_at": row["ts"]})
+    write(tmp_path, rows)
+
+    uses = query(tmp_path, dict.fromkeys(meters, restarts), 0, 3 * DAY_S, "hour")
+    assert {device: use["total"] for device, use in uses.items()} == pytest.approx(dict.fromkeys(meters, 36))
+    assert not any(use["is_guessed"] for use in uses.values())
+    assert uses["just now"]["last_at"] == START_S + 48 * HOUR_S
+
+
+def test_meter_that_is_read_monthly_has_a_use_in_a_long_month(tmp_path) -> None:
+    write(tmp_path, make_rows("flat", "energy", [(day * DAY_S, 500 + day) for day in (0, 31, 65, 101)]))
+
+    use = query(tmp_path, {"flat": NEVER}, 33 * DAY_S, 70 * DAY_S)["flat"]
+    assert (use["total"], use["unknown_s"]) == (32, 5 * DAY_S)
+
+
 def test_counters_that_need_many_hours_are_queried_in_batches(tmp_path, monkeypatch) -> None:
     rates = {"a": 1, "b": 2, "c": 3}
     for device, rate in rates.items():
@@ -177,7 +208,7 @@ def test_answer_depends_on_later_rows_until_a_dip_at_its_end_is_over(tmp_path) -
     rows = make_rows("meter", "energy", points)
     write(tmp_path, rows[:90])
     during = query(tmp_path, {"meter": NEVER}, 0, 3 * DAY_S)["meter"]
-    assert during["needed"][1] == START_S + 33 * DAY_S
+    assert during["needed"][1] == START_S + 38 * DAY_S
 
     write(tmp_path, rows[90:])
     after = query(tmp_path, {"meter": NEVER}, 0, 3 * DAY_S)["meter"]

@@ -58,7 +58,7 @@ def write(directory, *batches):
     with open_commits(directory, create=True) as commits:
         update_registry(commits, {"*": KINDS}, datetime.now(UTC))
         for batch in batches:
-            rows = [row | {"received_at": row["ts"]} for row in batch]
+            rows = [{"received_at": row["ts"]} | row for row in batch]
             numbers = pa.Table.from_pylist([row for row in rows if "value" in row], READINGS)
             texts = pa.Table.from_pylist([row | {"value": row["text"]} for row in rows if "text" in row], READINGS_TEXT)
             commits.write({"readings": numbers, "readings_1m": partials_from(numbers), "readings_text": texts})
