@@ -135,7 +135,7 @@ def decode_parameter(data: bytes | None, oid: int, binary: bool, timezone: str) 
     name = "array" if oid in _ELEMENTS else _NAMES.get(oid, "text")
     try:
         if oid in _ELEMENTS:
-            items = _split_binary_array(data, _ELEMENTS[oid]) if binary else _split_text_array(data.decode())
+            items = _split_binary_array(data, _ELEMENTS[oid]) if binary else split_text_array(data.decode())
             return [decode_parameter(item, _ELEMENTS[oid], binary, timezone) for item in items]
         return _unpack_value(data, name) if binary else _parse_value(data.decode(), name, timezone)
     except UnicodeDecodeError:
@@ -254,7 +254,7 @@ def _fit_numeric(number: Decimal) -> Decimal | float:
     return float(number)
 
 
-def _split_text_array(text: str) -> list[bytes | None]:
+def split_text_array(text: str) -> list[bytes | None]:
     text = text.strip()
     if not (text.startswith("{") and text.endswith("}")):
         raise ValueError(text)

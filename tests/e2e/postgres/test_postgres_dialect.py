@@ -9,6 +9,7 @@ from decimal import Decimal
 from pathlib import Path
 
 import asyncpg
+import duckdb
 import psycopg
 import pyarrow as pa
 import pytest
@@ -24,7 +25,10 @@ from tests.support.services.postgres_port import serve_postgres
 
 ROWS = generate_rows(random.Random(0))
 TIME = datetime(2026, 3, 29, 1, tzinfo=UTC)
+# These describe the server itself, or only wait.
+NOT_COMPARABLE = {"current_database", "current_user", "session_user", "version", "pg_sleep"}
 PARAMETERIZED = {
+    "SELECT substring(device FROM $1), width_bucket(value, $2, $3, $4) FROM meters ORDER BY id": ["p(.)", 0.5, 9.5, 3],
     "SELECT count(*) FROM meters WHERE ts < $1 AND $2 < value AND device <> $3": [TIME, 0.4, "boiler"],
     "SELECT count(*) FROM meters WHERE due BETWEEN $1 AND $2 AND running = $3": [date(2026, 1, 1), TIME.date(), True],
     "SELECT id FROM meters WHERE seq / $1 IN ($2, 1) ORDER BY id LIMIT $3": [4, 2, 5],
@@ -81,6 +85,28 @@ def test_many_generated_queries_on_other_rows_give_postgresqls_answers(tmp_path:
 def test_corner_cases_give_postgresqls_answers(pair: PostgresPair) -> None:
     pair.set_timezone("Europe/Berlin")
     assert list(filter(None, map(pair.find_difference, read_statements("corner_cases.sql")))) == []
+
+
+def test_functions_of_both_databases_give_postgresqls_answers(pair: PostgresPair) -> None:
+    pair.set_timezone("Europe/Berlin")
+    assert list(filter(None, map(pair.find_difference, read_statements("shared_functions.sql")))) == []
+
+
+def test_each_function_of_both_databases_is_compared_or_refused(pair: PostgresPair) -> None:
+    postgresql_names = {name for (name,) in pair.reference_connection.execute("SELECT proname FROM pg_proc")}
+    with duckdb.connect() as connection:
+        duckdb_names = {name for (name,) in connection.sql("SELECT function_name FROM duckdb_functions()").fetchall()}
+    compared = set(re.findall(r"(\w+)\(", " ".join(read_statements("shared_functions.sql"))))
+
+    answered = []
+    for name in sorted((postgresql_names & duckdb_names) - compared - NOT_COMPARABLE):
+        try:
+            pair.lake_connection.execute(f"SELECT {name}(device, device) FROM meters")
+        except psycopg.Error as error:
+            if re.match(rf"{name}\(\) is not supported.*; .*use ", str(error)):
+                continue
+        answered.append(name)
+    assert answered == []
 
 
 def test_supersets_statements_find_the_table_and_give_postgresqls_answers(tmp_path: Path) -> None:
@@ -159,6 +185,27 @@ def test_asyncpg_is_told_postgresqls_types_for_parameters_without_casts(pair: Po
         ("to_char(ts, device)", "quoted constant or a parameter"),
         ("to_timestamp('10:00', 'HH24:MI')", "no year"),
         ("to_date('26-03-02 10', 'YYYY-MM-DD')", "26-03-02 10"),
+        ("format('{}', device)", "use printf"),
+        ("format('%5s', device)", "use printf"),
+        ("(SELECT count(b) FROM meters a LEFT JOIN meters b ON false)", "count a column"),
+        ("(SELECT count(b.*) FROM meters b RIGHT JOIN meters a ON false)", "count a column"),
+        ("(SELECT count(a) FROM meters a FULL JOIN meters b ON a.id = -b.id)", "count a column"),
+        ("meters IS NULL", "test a column"),
+        ("substring(device FROM 'p|pu')", "one call for each alternative"),
+        ("substring(device FROM 'p.*?m.*')", "use one kind"),
+        ("substring(device FROM '%' FOR '#')", "does not support an escape"),
+        (r"device ~ '\bp'", "edge of a word"),
+        ("regexp_replace(device, 'p*', '-', 'g')", "matches an empty text"),
+        ("regexp_replace(device, 'p', '-', 'n')", "flags g and i"),
+        ("regexp_split_to_array(device, 'p*')", "matches an empty text"),
+        ("sum(DISTINCT ts - ts)", "in a subquery"),
+        ("unnest(ARRAY[[1], [2]])", "use flatten"),
+        ("concat(ARRAY[1])", "array_to_string"),
+        ("current_setting('search_path')", "use SHOW"),
+        ("make_date(-1, 1, 1)", "year before 1"),
+        ("make_timestamptz(2026, 7, 1, 0, 0, 0, 'CET')", "Europe/Berlin"),
+        ("chr(0)", "null character"),
+        ("to_hex(-1)", "use hex"),
         ("vaule", "there is no column.*value"),
         ("vaule / 2", "there is no column.*value"),
         ("date_bin('1 day', " * 30 + "ts" + ", '2001-01-01')" * 30, "nested too deeply"),

@@ -84,6 +84,26 @@ def test_notes_on_connectorx_and_adbc_hold(port: PostgresPort) -> None:
     assert pl.read_database_uri("SELECT sum(seq) FROM readings", port.uri, engine="adbc").rows() == [("3",)]
 
 
+@pytest.mark.extended
+def test_frames_show_the_projects_times_in_utc(tmp_path: Path) -> None:
+    import pandas as pd
+    import polars as pl
+    import sqlalchemy
+
+    sql = "SELECT TIMESTAMPTZ '2026-07-01 12:00' AS noon"
+    lake.open(tmp_path, create=True).close()
+    with serve_postgres(tmp_path, timezone="Europe/Berlin") as berlin:
+        engine = sqlalchemy.create_engine(
+            berlin.uri.replace("postgresql:", "postgresql+psycopg:"), poolclass=sqlalchemy.NullPool
+        )
+        frames = [
+            pd.read_sql(sql, engine),
+            pl.read_database_uri(sql, berlin.uri, engine="adbc"),
+            pl.read_database_uri(sql, berlin.uri.replace("verify-full", "require")),
+        ]
+    assert [frame["noon"][0].isoformat() for frame in frames] == ["2026-07-01T10:00:00+00:00"] * 3
+
+
 def test_table_of_dialects_has_the_answers_of_both_and_of_postgresql(
     port: PostgresPort, duckdb_port: PostgresPort
 ) -> None:

@@ -1,8 +1,7 @@
 """Rewrite a client's query of the lake, so that DuckDB gives the answer that PostgreSQL would.
 
-`rewriter.py` walks the query's syntax tree, and applies the rules of `numbers.py`, `casts.py`, `texts.py`,
-`time_functions.py`, `series.py`, `formats.py` and `parameter_types.py`. Most rules depend on the types of their
-operands, which `context.py` gets from DuckDB.
+`rewriter.py` walks the query's syntax tree, and applies the rules of the other modules. Most rules depend on the types
+of their operands, which `context.py` gets from DuckDB. `refusals.py` has the calls that are not rewritten.
 
 Guarantees: only the client's own SQL changes, so the views of jobs keep their meaning. The result is SQL like any
 other, which passes the lake's guard. A rule gives PostgreSQL's result or an error.

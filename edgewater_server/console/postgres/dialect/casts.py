@@ -1,9 +1,12 @@
 """Rules for casts, including those to text that `||` and `concat()` imply."""
 
+import json
 import re
 
+from edgewater.errors import quote_value
 from edgewater_server.console.postgres.errors import PostgresError
 from edgewater_server.console.postgres.nodes import build, get_arguments, get_function_name, replace_node
+from edgewater_server.console.postgres.parameters import split_text_array
 from lake.query.syntax.syntax_tree import Node
 
 from .context import INTEGERS, TIMESTAMPTZ, UNKNOWN, Context
@@ -18,6 +21,7 @@ _DOUBLE_AS_TEXT = r"""replace(regexp_replace(regexp_replace(regexp_replace(CAST(
 # PostgreSQL writes "mons", only 1 in the singular, and a plus sign after a negative part.
 _INTERVAL_AS_TEXT = r"""regexp_replace(regexp_replace(replace(CAST(x AS VARCHAR), 'month', 'mon'),
     '(-1 (?:year|mon|day))\b', '\1s', 'g'), '(-\d+ [a-z]+ )(\d)', '\1+\2', 'g')"""
+TEXT_TEMPLATES = {"DOUBLE": _DOUBLE_AS_TEXT, "INTERVAL": _INTERVAL_AS_TEXT, "BLOB": r"'\x' || lower(hex(x))"}
 
 
 def rewrite_cast(node: Node, context: Context) -> Node | None:
@@ -40,6 +44,8 @@ def rewrite_cast(node: Node, context: Context) -> Node | None:
         raise PostgresError("0A000", "a time can be cast only to 0, 3 or 6 decimal places")
 
     target_type = context.find_type(node)
+    if target_type.endswith("[]") and (text := context.find_text(value) or "").lstrip().startswith("{"):
+        return _cast_to_array(node, text, target_type)
     if target_type in INTEGERS:
         return _cast_to_integer(value, target_type, context)
     if target_type == "TIME" and context.find_type(value) == TIMESTAMPTZ:
@@ -49,6 +55,12 @@ def rewrite_cast(node: Node, context: Context) -> Node | None:
         local = build(r"regexp_replace(x, '(:\d\d(?:\.\d+)?) ?(?:Z|[+-]\d\d(?::?\d\d)?)$', '\1')", x=value)
         return node | {"child": local}
     return None
+
+
+def _cast_to_array(node: Node, text: str, target_type: str) -> Node:
+    if target_type == "DECIMAL(18,3)[]":  # This is DuckDB's `numeric` without a scale.
+        return build("CAST(x AS DECIMAL(38, 18)[])", x=read_array(text))
+    return node | {"child": read_array(text)}
 
 
 def _cast_to_float(value: Node, target: Node, context: Context) -> Node | None:
@@ -103,8 +115,20 @@ def _format_value(value: Node, context: Context) -> Node | None:
     if source == "FLOAT" or is_inexact(source) or value.get(MIXED_SCALES):
         what = "a real" if source == "FLOAT" else "a quotient, a mean or another numeric without a scale"
         raise PostgresError("0A000", f"{what} cannot be cast to text; give it a scale, as in round(x::numeric, 2)")
-    templates = {"DOUBLE": _DOUBLE_AS_TEXT, "INTERVAL": _INTERVAL_AS_TEXT, "BLOB": r"'\x' || lower(hex(x))"}
-    return build(templates[source], x=value) if source in templates else None
+    return build(TEXT_TEMPLATES[source], x=value) if source in TEXT_TEMPLATES else None
+
+
+def read_array(text: str) -> Node:
+    """Return the list of texts that an array such as `{a,"b c"}` has."""
+    try:
+        items = split_text_array(text)
+    except ValueError:
+        raise PostgresError(
+            "22P02", f"{quote_value(text)} is not an array of one dimension, such as '{{a,b}}'"
+        ) from None
+    # One constant keeps the syntax tree small, however long the array is.
+    as_json = json.dumps([None if item is None else item.decode() for item in items])
+    return build("CAST(CAST(x AS JSON) AS VARCHAR[])", x=as_json)
 
 
 def _cast_to_bytes(value: Node, context: Context) -> Node | None:
@@ -141,17 +165,19 @@ def rewrite_membership(node: Node, context: Context) -> None:
     node.update(child=build(f"CAST(x AS {shared})", x=node["child"]), subquery=items)
 
 
-def _rewrite_concatenation(node: Node, context: Context) -> None:
+def rewrite_concatenation(node: Node, context: Context) -> None:
     arguments = get_arguments(node)
     is_operator = get_function_name(node) == "||"
     if is_operator and not any(context.find_type(argument) == "VARCHAR" for argument in arguments):
         # This joins bytes or lists, unless one side is a quoted constant.
         arguments = [argument for argument in arguments if context.find_type(argument) != "BLOB"]
     for argument in arguments:
+        if context.find_type(argument).endswith("]") and not is_operator:
+            raise PostgresError("0A000", "an array cannot be cast to text; use array_to_string() or array_cat()")
         if context.find_type(argument) == "BOOLEAN" and not is_operator:
             replace_node(argument, build("left(CAST(x AS VARCHAR), 1)", x=dict(argument)))
         elif text := _format_value(dict(argument), context):
             replace_node(argument, text)
 
 
-CAST_RULES = dict.fromkeys(("||", "concat", "concat_ws"), _rewrite_concatenation)
+CAST_RULES = dict.fromkeys(("||", "concat", "concat_ws"), rewrite_concatenation)

@@ -11,6 +11,7 @@ import re
 from edgewater_server.console.postgres.errors import PostgresError
 from edgewater_server.console.postgres.nodes import (
     build,
+    format_failure,
     get_arguments,
     get_function_name,
     list_operands,
@@ -30,6 +31,12 @@ MIXED_SCALES = "has_mixed_scales"
 """Set on a choice such as `coalesce(1.25, 0)`, whose values would each keep their scale in PostgreSQL."""
 _MARK = "is_mark"
 _QUOTIENT = "is_exact_quotient"
+_BAD_BUCKETS = format_failure("'width_bucket() needs two different finite bounds, a count above 0, and no NaN'")
+_BUCKET = f"""CAST(CASE WHEN x IS NULL OR low IS NULL OR high IS NULL OR n IS NULL THEN NULL
+    WHEN n <= 0 OR low = high OR isnan(x) OR NOT isfinite(high - low) THEN {_BAD_BUCKETS}
+    WHEN CASE WHEN low < high THEN x < low ELSE x > low END THEN 0
+    WHEN CASE WHEN low < high THEN x >= high ELSE x <= high END THEN n + 1
+    ELSE {{}} + 1 END AS INTEGER)"""
 
 
 def get_scale(sql_type: str) -> int | None:
@@ -244,6 +251,22 @@ def _rewrite_mod(node: Node, context: Context) -> Node | None:
     return _rewrite_arithmetic(build("a % b", a=left, b=right), context)
 
 
+def _rewrite_width_bucket(node: Node, context: Context) -> Node:
+    if len(get_arguments(node)) != 4:
+        raise PostgresError("0A000", "width_bucket() supports only a number, two bounds and a count; use CASE")
+    *numbers, count = get_arguments(node)
+    scales = [get_scale(context.find_type(number)) for number in numbers]
+
+    if all(scale is not None and scale <= _EXACT_SCALE_MAX for scale in scales):
+        # The remainder is exact, so that 0.3 is in the bucket that starts at 0.3.
+        x, low, high = (cast_to_scale(number, max(filter(None, scales), default=0)) for number in numbers)
+        index = "round((n * (x - low) - n * (x - low) % (high - low)) / (high - low))"
+    else:
+        x, low, high = (build("CAST(x AS DOUBLE)", x=number) for number in numbers)
+        index = "floor(n * (x - low) / (high - low))"
+    return build(_BUCKET.format(index), x=x, low=low, high=high, n=build("CAST(x AS INTEGER)", x=count))
+
+
 NUMBER_RULES = {
     **dict.fromkeys(("+", "-", "*", "/", "%"), _rewrite_arithmetic),
     **dict.fromkeys(("round", "trunc", "floor", "ceil", "ceiling", "sign"), _rewrite_rounding),
@@ -251,9 +274,10 @@ NUMBER_RULES = {
     **dict.fromkeys(("variance", "var_samp", "var_pop"), _rewrite_statistic),
     **dict.fromkeys(("^", "power", "pow", "sqrt", "exp", "ln", "log", "log10"), _rewrite_power),
     **dict.fromkeys(("length", "char_length", "character_length", "octet_length"), _narrow_integer),
-    **dict.fromkeys(("strpos", "position", "ntile", "array_length"), _narrow_integer),
+    **dict.fromkeys(("strpos", "position", "ntile"), _narrow_integer),
     **dict.fromkeys(("greatest", "least"), rewrite_choice),
     **dict.fromkeys(("lag", "lead"), _rewrite_neighbor),
     "sum": _rewrite_sum,
     "mod": _rewrite_mod,
+    "width_bucket": _rewrite_width_bucket,
 }

@@ -29,6 +29,7 @@ _SIGNATURES = {
     ("timezone", 2): [UNKNOWN, TIMESTAMPTZ],
     ("quantile_cont", 1): ["DOUBLE"],
     ("quantile_disc", 1): ["DOUBLE"],
+    ("width_bucket", 4): ["DOUBLE", "DOUBLE", "DOUBLE", "INTEGER"],
     ("ntile", 1): ["INTEGER"],
     **{(name, 2): [UNKNOWN, "INTEGER"] for name in ("round", "trunc", "left", "right", "substr", "lag", "lead")},
     ("substr", 3): [UNKNOWN, "INTEGER", "INTEGER"],

@@ -21,11 +21,16 @@ from edgewater_server.console.postgres.nodes import (
 from edgewater_server.console.postgres.session_settings import Dialect
 from lake.query.syntax.syntax_tree import Node, format_query, walk_syntax_tree
 
+from .aggregates import AGGREGATE_RULES
+from .arrays import ARRAY_RULES, rewrite_any_array
 from .casts import CAST_RULES, rewrite_cast, rewrite_membership
 from .context import Context, Scope, select_parameters
+from .edge_cases import EDGE_CASE_RULES, check_domain
 from .formats import FORMAT_RULES
 from .numbers import NUMBER_RULES, align_scales, mark_inexact, remove_marks, rewrite_choice, rewrite_comparison
 from .parameter_types import cast_parameter, infer_from_place
+from .refusals import REFUSAL_RULES, check_null_test
+from .regexes import REGEX_RULES
 from .series import narrow_series_table, rewrite_series, unnest_series
 from .texts import TEXT_RULES, rewrite_escapes
 from .time_functions import (
@@ -44,8 +49,19 @@ _ADDED_FUNCTIONS: dict[str, _Rule] = {
     "date_trunc": rewrite_date_trunc_in_zone,
 }
 _DUCKDB_SIGNATURES = (("date_trunc", 2), ("to_timestamp", 1))
-_POSTGRESQL_FUNCTIONS: dict[str, _Rule] = {**FORMAT_RULES, **NUMBER_RULES, **CAST_RULES, **TEXT_RULES, **TIME_RULES}
-_POSTGRESQL_FUNCTIONS["generate_series"] = rewrite_series
+_POSTGRESQL_FUNCTIONS: dict[str, _Rule] = {
+    **REFUSAL_RULES,
+    **EDGE_CASE_RULES,
+    **FORMAT_RULES,
+    **NUMBER_RULES,
+    **AGGREGATE_RULES,
+    **ARRAY_RULES,
+    **CAST_RULES,
+    **TEXT_RULES,
+    **REGEX_RULES,
+    **TIME_RULES,
+    "generate_series": rewrite_series,
+}
 _MAY_NEED_ADDITIONS = re.compile("|".join(["public", *_ADDED_FUNCTIONS]), re.IGNORECASE)
 
 
@@ -227,6 +243,8 @@ class _Rewriter:
             return replacement
 
         self._is_changed = True  # A rule may have changed an operand.
+        if name:
+            check_domain(node)
         match node["class"]:
             case "CAST":
                 return rewrite_cast(node, context)
@@ -241,7 +259,10 @@ class _Rewriter:
             case "COMPARISON" | "BETWEEN":
                 rewrite_comparison(node, context)
             case "SUBQUERY" if node["subquery_type"] == "ANY":
+                rewrite_any_array(node, context)
                 rewrite_membership(node, context)
+            case "OPERATOR" if node["type"] in ("OPERATOR_IS_NULL", "OPERATOR_IS_NOT_NULL"):
+                check_null_test(node, context)
             case "FUNCTION" if name == "generate_series" and not is_table:
                 return unnest_series(node, context)
             case "FUNCTION" | "COLUMN_REF" if is_current_schema(node) and not is_table:

@@ -1,6 +1,7 @@
-"""Rules for LIKE, SIMILAR TO, `~`, `substring()` and string constants with escapes."""
+"""Rules for LIKE, SIMILAR TO, `format()`, `substring()` and string constants with escapes."""
 
 import re
+from itertools import groupby
 
 from edgewater_server.console.postgres.errors import PostgresError
 from edgewater_server.console.postgres.nodes import (
@@ -10,12 +11,13 @@ from edgewater_server.console.postgres.nodes import (
     get_function_name,
     make_call,
     make_string,
-    replace_node,
 )
 from edgewater_server.console.postgres.tokens import tokenize
 from lake.query.syntax.syntax_tree import Node
 
+from .casts import rewrite_concatenation
 from .context import Context
+from .regexes import extract_match
 
 LIKE_FUNCTIONS = {"~~": "like_escape", "!~~": "not_like_escape", "~~*": "ilike_escape", "!~~*": "not_ilike_escape"}
 
@@ -49,16 +51,37 @@ def _rewrite_similar(node: Node, context: Context) -> Node | None:
     return build("regexp_full_match(x, pattern)", x=text, pattern=f"(?s){expression}")
 
 
-def _rewrite_match(node: Node, context: Context) -> None:
-    """In the pattern of `~`, a dot also matches a line break."""
-    if context.read_spelling(node).startswith(("~", "!~")):
-        pattern = get_arguments(node)[1]
-        replace_node(pattern, build("'(?s)' || x", x=dict(pattern)))
+def _rewrite_format(node: Node, context: Context) -> Node | None:
+    """Turn `format()` into `concat()`. DuckDB's has the placeholders of Python."""
+    if not get_arguments(node):
+        return None
+    format_node, *values = get_arguments(node)
+    text = context.require_text(format_node, "the first argument of format()")
+    if text is None:
+        return build("CAST(NULL AS VARCHAR)")
+
+    parts = re.split("(%.?)", text)
+    if parts.count("%s") != len(values) or not set(parts[1::2]) <= {"%s", "%%"}:
+        raise PostgresError("0A000", "format() supports only %% and one %s for each value; use printf() or concat()")
+
+    remaining = iter(values)
+    pieces: list[Node] = []
+    for is_value, group in groupby(parts, lambda part: part == "%s"):
+        pieces.append(next(remaining) if is_value else make_string("".join(group).replace("%%", "%")))
+    call = make_call("concat", *pieces)
+    rewrite_concatenation(call, context)
+    return call
 
 
-def _rewrite_substring(node: Node, _: Context) -> Node | None:
-    """A start before 1 counts on to the left in PostgreSQL, and from the end in DuckDB."""
-    match get_arguments(node):
+def _rewrite_substring(node: Node, context: Context) -> Node | None:
+    """A start before 1 counts on to the left in PostgreSQL, and from the end in DuckDB. A text is a pattern."""
+    arguments = get_arguments(node)
+    if get_function_name(node) == "substring" and len(arguments) > 1 and _is_text(arguments[1], context):
+        if len(arguments) > 2:
+            raise PostgresError("0A000", "substring() does not support an escape; use substring(x FROM pattern)")
+        return extract_match(arguments[0], arguments[1], context)
+
+    match arguments:
         case [text, start]:
             return build("substring(x, CASE WHEN s < 1 THEN 1 ELSE s END)", x=text, s=start)
         case [text, start, length]:
@@ -67,6 +90,10 @@ def _rewrite_substring(node: Node, _: Context) -> Node | None:
                 ELSE substring(x, s, n) END"""
             return build(template, x=text, s=start, n=length)
     return None
+
+
+def _is_text(node: Node, context: Context) -> bool:
+    return context.find_text(node) is not None or context.find_type(node) == "VARCHAR"
 
 
 def rewrite_escapes(constant: Node, context: Context) -> Node | None:
@@ -97,6 +124,6 @@ def _unescape(match: re.Match[str]) -> str:
 TEXT_RULES = {
     **dict.fromkeys(LIKE_FUNCTIONS, _rewrite_like),
     **dict.fromkeys(("substring", "substr"), _rewrite_substring),
-    "regexp_matches": _rewrite_match,
+    "format": _rewrite_format,
     "regexp_full_match": _rewrite_similar,
 }

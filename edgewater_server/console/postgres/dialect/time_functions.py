@@ -6,6 +6,7 @@ from edgewater_server.console.postgres.nodes import build, format_failure, get_a
 from lake.query.syntax.syntax_tree import Node
 
 from .context import TIMESTAMPTZ, Context
+from .edge_cases import apply_template
 
 _BAD_STRIDE = format_failure("'the stride of date_bin() must be greater than zero, and have no months or years'")
 _STRIDE_US = f"CASE WHEN year(x) <> 0 OR month(x) <> 0 OR epoch_us(x) <= 0 THEN {_BAD_STRIDE} ELSE epoch_us(x) END"
@@ -93,6 +94,12 @@ def _rewrite_timezone(node: Node, context: Context) -> None:
         cast_date(time, context)
 
 
+def _rewrite_make_timestamptz(node: Node, context: Context) -> Node | None:
+    for zone in get_arguments(node)[6:]:
+        _check_zone(zone, context)
+    return apply_template(node, context)
+
+
 def _rewrite_date_part(node: Node, context: Context) -> Node | None:
     """`extract` returns a `numeric` and `date_part` a float, and seconds have a fraction. DuckDB's are integers."""
     if len(get_arguments(node)) != 2:
@@ -129,5 +136,6 @@ TIME_RULES = {
     "date_bin": rewrite_date_bin,
     "date_trunc": _rewrite_date_trunc,
     "date_part": _rewrite_date_part,
+    "make_timestamptz": _rewrite_make_timestamptz,
     "timezone": _rewrite_timezone,
 }
