@@ -348,7 +348,8 @@ class MappingMessageHandler:
                 activity.clock_offsets_us[item.device] = item.time_us - received_us
             if item.left_out:
                 self._report_skipped_values(topic, item.left_out)
-            if (item.texts or item.row) and self._ambiguous_number is None:
+            may_have_number = item.row or (item.texts and min(item.texts.values()) < "A")  # Words need no search.
+            if may_have_number and self._ambiguous_number is None:
                 self._ambiguous_number = find_in_item(self.mapping.rules[0], topic, item)
 
         if self.decoder.device_names.collisions or self.decoder.device_names.twins:
@@ -504,7 +505,7 @@ class MappingMessageHandler:
         if self._notes_topics and not self._noted_topics.issuperset(topics):
             self._note_topics(zip(topics, items.devices, strict=False))
         self._activity.add_uniform(items, received_us, self._last_seen)
-        if self._ambiguous_number is None:
+        if (items.texts or items.has_odd_cells) and self._ambiguous_number is None:
             self._ambiguous_number = find_in_uniform(self.mapping.rules[0], topics, items)
         self._report_name_collisions()
 
