@@ -19,6 +19,7 @@ import msgspec
 
 from edgewater.errors import RejectError, quote_value
 from lake.query.fixed_interval import FixedInterval
+from lake.query.numpy_times import convert_numpy_times
 
 _MICROSECOND = timedelta(microseconds=1)
 _SCALARS: dict[str, tuple[Any, Callable[[Any], str], Callable[[str], object]]] = {
@@ -54,8 +55,8 @@ def encode_parameters(
     if not values:
         return None
     if isinstance(values, Mapping):
-        return {str(name): _encode(value) for name, value in values.items()}
-    return [_encode(value) for value in values]
+        return {str(name): _encode(convert_numpy_times(value)) for name, value in values.items()}
+    return [_encode(convert_numpy_times(value)) for value in values]
 
 
 def _encode(value: Any) -> Parameter:
@@ -63,7 +64,7 @@ def _encode(value: Any) -> Parameter:
     class_name = type(value).__name__
     if class_name in ("NaTType", "NAType"):
         value = None
-    elif class_name in ("ndarray", "datetime64"):
+    elif class_name == "ndarray":
         value = value.tolist()
     if isinstance(value, list | tuple):
         return Parameter("list", items=[_encode(item) for item in value])

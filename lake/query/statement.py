@@ -12,6 +12,7 @@ from lake.query.deadline import QueryDeadline
 from lake.query.exact_types import build_exact_projection
 from lake.query.fixed_interval import FixedInterval
 from lake.query.limits import QueryLimits
+from lake.query.numpy_times import convert_numpy_times
 from lake.query.relations import Relation, build_view_definitions
 from lake.query.syntax.hidden_writes import reject_hidden_writes
 from lake.stores.retries import pace_attempts, to_outage_error
@@ -173,7 +174,9 @@ class InternalStatement(Statement):
 
 
 def _convert_parameter(value: object) -> object:
-    return duckdb.IntervalValue(f"{value.seconds} seconds") if isinstance(value, FixedInterval) else value
+    if isinstance(value, FixedInterval):
+        return duckdb.IntervalValue(f"{value.seconds} seconds")
+    return convert_numpy_times(value)
 
 
 def remove_semicolons(statement: str) -> str:

@@ -6,6 +6,7 @@ from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
+import numpy as np
 import pyarrow as pa
 import pytest
 
@@ -13,6 +14,7 @@ import lake
 from edgewater.cli.main import main
 from lake.commits import open_commits
 from lake.project_zone import find_timezone, record_timezone
+from lake.query.parameters import decode_parameters, encode_parameters
 from tests.support.cases import extended_except
 
 CHICAGO, KOLKATA = "America/Chicago", "Asia/Kolkata"
@@ -137,3 +139,24 @@ def test_local_results_can_be_stored_again(tmp_path):
                 change.append("copies", rows)
         counts = opened.query("SELECT ts, count(*) AS n FROM copies GROUP BY ts").dicts()
     assert {row["ts"]: row["n"] for row in counts} == dict.fromkeys(TIMES, 4)
+
+
+@pytest.mark.parametrize("send", [list, lambda values: decode_parameters(encode_parameters(values))])
+def test_times_of_a_frame_find_their_rows_again_and_whole_days_stay_dates(tmp_path, send):
+    record(tmp_path, CHICAGO)
+    with lake.open(tmp_path) as opened:
+        opened.commit({"visits": pa.table({"ts": TIMES})})
+        times = opened.query("FROM visits ORDER BY ts").df()["ts"].to_numpy("datetime64[ns]")
+        for where, value, expected in (
+            ("ts = ?", times[0], TIMES[:1]),
+            ("ts = ?", times[0].astype("datetime64[s]"), TIMES[:1]),
+            ("list_contains(?, ts)", times[:2], TIMES[:2]),
+            ("list_contains(?, ts)", [times[0], np.datetime64("NaT", "ns")], TIMES[:1]),
+            ("ts = ?", np.datetime64(DAY), [datetime(2025, 11, 2, 5, tzinfo=UTC)]),
+        ):
+            rows = opened.query(f"FROM visits WHERE {where} ORDER BY ts", send([value])).dicts()
+            assert [row["ts"] for row in rows] == expected
+
+        with opened.transaction() as change:
+            change.delete("visits", "ts > ?", [times[0]])
+        assert opened.query("FROM visits").dicts() == [{"ts": TIMES[0]}]
