@@ -50,7 +50,7 @@ _EXAMPLES = """examples:
   edgewater import logs/ --timezone Europe/Berlin
   edgewater import plant.xlsx --device-column Machine --preview
   edgewater import export.lp --mapping telegraf --config edgewater.toml
-  edgewater import --sql "SELECT site AS device, t AS ts, 'flow' AS name, m3 AS value FROM 'flow.csv'"
+  edgewater import --sql "SELECT site AS device, to_timestamp(t) AS ts, 'flow' AS name, m3 AS value FROM 'flow.csv'"
 """
 
 
@@ -77,7 +77,7 @@ def add_import_command(parser: argparse.ArgumentParser) -> None:
         "--timezone",
         default="",
         metavar="NAME",
-        help="zone of naive timestamps, such as Europe/Berlin (default: the project's, or UTC)",
+        help="zone of naive timestamps, such as Europe/Berlin (default for files: the project's, or UTC)",
     )
     add("--mapping", default="", metavar="NAME", help="read the files through this mapping of --config")
     add("--topic", default="", help="the topic for --mapping, if the files have none and its names need one")
@@ -258,7 +258,9 @@ class _FileCommand:
         from edgewater.file_formats import Question
 
         if self.arguments.sql is not None:
-            return plan_query(self.arguments.sql, open_query(self.arguments.sql), self.arguments.gateway)
+            project_zone = read_project_timezone(self.arguments.config) or "UTC"
+            source = open_query(self.arguments.sql, self.arguments.timezone, project_zone)
+            return plan_query(self.arguments.sql, source, self.arguments.gateway)
         options = self.answers.options()
         device = self.arguments.device
         while True:

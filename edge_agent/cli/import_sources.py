@@ -19,7 +19,7 @@ def check_source_options(arguments: argparse.Namespace) -> None:
     if arguments.sql is not None:
         if arguments.files:
             raise SettingsError("--sql takes no FILE; name it in the query, as in FROM 'data.csv'")
-        for name in ("device", "device-column", "timezone", "mapping", "topic", *FILE_OPTIONS):
+        for name in ("device", "device-column", "mapping", "topic", *FILE_OPTIONS):
             if getattr(arguments, name.replace("-", "_")):
                 raise SettingsError(f"--{name} does not apply to --sql; the query gives device, ts, name and value")
     elif not arguments.files:

@@ -40,11 +40,11 @@ def open_line_protocol(path: Path, device_tag: str, texts: tuple[str, ...]) -> F
     return mapped_file.open_line_protocol(path, device_tag, texts)
 
 
-def open_query(sql: str) -> RowSource:
+def open_query(sql: str, timezone: str, project_zone: str) -> RowSource:
     import_own_package("lake")
     from lake.file_tables.file_rows import QueryRows
 
-    return QueryRows(sql)
+    return QueryRows(sql, timezone, project_zone)
 
 
 def open_imported_rows(stack: Path | None) -> ImportedRows | None:

@@ -1,6 +1,6 @@
 """Read the rows of `edgewater import --sql`, as a `RowSource`. The columns' types decide, and nothing is inferred."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import pyarrow as pa
@@ -8,10 +8,12 @@ import pyarrow as pa
 from edgewater import limits
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.file_formats import FileBatch, FilePosition, Plan
+from edgewater.file_formats.reading.local_times import LocalTimes
 from edgewater.file_formats.reading.reader import keep_large_digits
 from edgewater.file_formats.reading.row_source import BatchBuilder, require_readings
 from edgewater.protocol.names import check_device
 from edgewater.protocol.reading_values import NO_READING, ReadingValue, check_text, to_reading_value
+from edgewater.system.repeated_hour import SeriesOrder
 from edgewater.text.plurals import count_of
 from lake.query.engine import QueryLimits, stream_file_query
 
@@ -25,10 +27,16 @@ _DAY_US = 86_400_000_000
 
 
 class QueryRows:
-    """The rows of one SELECT over local files."""
+    """The rows of one SELECT over local files.
 
-    def __init__(self, sql: str) -> None:
+    `timezone` is that of a `ts` without a zone. If it is empty, such a `ts` is refused unless `project_zone` is UTC.
+    """
+
+    def __init__(self, sql: str, timezone: str = "", project_zone: str = "UTC") -> None:
         self._sql = sql
+        self._timezone = timezone
+        self._project_zone = project_zone
+        self._local_times = LocalTimes(timezone, SeriesOrder())
         self._notes: list[str] = []
         self._empty_rows = 0
         self._numeric_texts = 0
@@ -39,6 +47,8 @@ class QueryRows:
 
     def list_notes(self) -> list[str]:
         notes = [*self._notes]
+        if self._local_times.repeated_hour.days:
+            notes.append("the order of the rows decides in autumn's repeated hour, so each series must run forward")
         if self._empty_rows:
             notes.append(f"{count_of(self._empty_rows, 'row has', 'rows have')} no value: it is NULL, NaN or empty")
         if self._numeric_texts:
@@ -54,7 +64,8 @@ class QueryRows:
                 indexes = self._find_columns(result.schema)
                 for batch in result:
                     devices, times, names, values = (batch.column(index) for index in indexes)
-                    columns = (devices.to_pylist(), _list_times_us(times), names.to_pylist(), values.to_pylist())
+                    devices, names = devices.to_pylist(), names.to_pylist()
+                    columns = (devices, self._to_utc(_list_times_us(times), devices, names), names, values.to_pylist())
                     for row in zip(*columns, strict=True):
                         number += 1
                         try:
@@ -83,17 +94,44 @@ class QueryRows:
             raise StopError(f"the column {column} is not text; select CAST(... AS VARCHAR) AS {column}")
         if not (pa.types.is_timestamp(ts) or pa.types.is_date32(ts)):
             raise StopError(
-                f"the column ts is {ts}, not a timestamp; convert it with CAST(... AS TIMESTAMPTZ), strptime(), "
-                "to_timestamp() or epoch_ms()"
+                f"the column ts is {ts}, not a timestamp; convert it with CAST(... AS TIMESTAMP), strptime() or "
+                "to_timestamp()"
             )
         value_tests = (_is_text, pa.types.is_integer, pa.types.is_floating, pa.types.is_decimal, pa.types.is_boolean)
         if not any(test(value) for test in value_tests):
             raise StopError(f"the column value is {value}; cast it to DOUBLE or VARCHAR")
 
         self._notes = [f"the column {name} is left out" for name in schema.names if name.lower() not in _COLUMNS]
-        if getattr(ts, "tz", None) is None:
-            self._notes.append("ts has no zone, so it is taken as UTC; for another, use AT TIME ZONE 'Europe/Berlin'")
+        self._check_zone(has_zone=getattr(ts, "tz", None) is not None)
         return indexes
+
+    def _check_zone(self, *, has_zone: bool) -> None:
+        """Raise StopError if the zone of `ts` is unknown, or if the query and the option both give one."""
+        if has_zone and self._timezone.upper() not in ("", "UTC"):
+            raise StopError(
+                f"ts has a zone already, so --timezone {self._timezone} would not apply; leave it out, or cast local "
+                "times to TIMESTAMP, because the query runs in UTC"
+            )
+        if has_zone or self._timezone:
+            return
+
+        if self._project_zone != "UTC":
+            raise StopError(
+                f"ts has no zone; add --timezone {self._project_zone} for local times, or --timezone UTC for times "
+                "in UTC, such as those of epoch_ms()"
+            )
+        self._notes.append("ts has no zone, so it is taken as UTC; for another, add --timezone Europe/Berlin")
+
+    def _to_utc(self, times_us: list[int | None], devices: list[str], names: list[str]) -> Sequence[int | None]:
+        """Return the times in UTC, with None for those that do not exist."""
+        if self._local_times.offsets.is_fixed:
+            return self._local_times.to_utc(times_us, None)
+
+        # The rules of a zone cannot be applied at the very ends of the calendar.
+        first_us, last_us = limits.TIME_US_MIN + 2 * _DAY_US, limits.TIME_US_MAX - 2 * _DAY_US
+        local_us = [time if time is not None and first_us <= time <= last_us else None for time in times_us]
+        series = [f"{device} {name}" for device, name in zip(devices, names, strict=True)]
+        return self._local_times.to_utc(local_us, series)
 
     def _add_row(self, builder: BatchBuilder, device: str | None, ts_us: int | None, name: str, value: Any) -> None:
         """Raise RejectError if the row cannot be a reading."""
@@ -101,7 +139,7 @@ class QueryRows:
             raise RejectError("device is NULL")
         check_device(device)
         if ts_us is None or not limits.TIME_US_MIN <= ts_us <= limits.TIME_US_MAX:
-            raise RejectError("ts is NULL, or outside the years 1 to 9999")
+            raise RejectError("ts is NULL, outside the years 1 to 9999, or in an hour that the clocks skipped")
         if not name or len(name.encode()) > _NAME_BYTES_MAX:
             raise RejectError(f"name is {quote_value(name)}; use 1 to {_NAME_BYTES_MAX} bytes")
 

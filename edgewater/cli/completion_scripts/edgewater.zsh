@@ -341,7 +341,7 @@ _shtab_edgewater_import_options=(
   "--device[the device of these readings (default\: the file\'s name)]:device:"
   "--device-column[the column that names each row\'s device]:device_column:"
   "--gateway[import the devices as children of this gateway]:gateway:"
-  "--timezone[zone of naive timestamps, such as Europe\/Berlin (default\: the project\'s, or UTC)]:timezone:"
+  "--timezone[zone of naive timestamps, such as Europe\/Berlin (default for files\: the project\'s, or UTC)]:timezone:"
   "--mapping[read the files through this mapping of --config]:mapping:"
   "--topic[the topic for --mapping, if the files have none and its names need one]:topic:"
   "--sql[import the columns device, ts, name and value of a DuckDB query over files]:sql:"

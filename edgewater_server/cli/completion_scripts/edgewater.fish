@@ -159,7 +159,7 @@ complete -c edgewater -n '_shtab_edgewater_using import' -l json -d 'print each 
 complete -c edgewater -n '_shtab_edgewater_using import' -l device -x -d 'the device of these readings (default: the file'"'"'s name)'
 complete -c edgewater -n '_shtab_edgewater_using import' -l device-column -x -d 'the column that names each row'"'"'s device'
 complete -c edgewater -n '_shtab_edgewater_using import' -l gateway -x -d 'import the devices as children of this gateway'
-complete -c edgewater -n '_shtab_edgewater_using import' -l timezone -x -d 'zone of naive timestamps, such as Europe/Berlin (default: the project'"'"'s, or UTC)'
+complete -c edgewater -n '_shtab_edgewater_using import' -l timezone -x -d 'zone of naive timestamps, such as Europe/Berlin (default for files: the project'"'"'s, or UTC)'
 complete -c edgewater -n '_shtab_edgewater_using import' -l mapping -x -d 'read the files through this mapping of --config'
 complete -c edgewater -n '_shtab_edgewater_using import' -l topic -x -d 'the topic for --mapping, if the files have none and its names need one'
 complete -c edgewater -n '_shtab_edgewater_using import' -l sql -x -d 'import the columns device, ts, name and value of a DuckDB query over files'

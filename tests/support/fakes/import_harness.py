@@ -115,9 +115,9 @@ class ImportHarness:
             importer.finish()
         return result
 
-    def run_query_import(self, sql: str, overlap: str = "") -> ImportCounts | Question:
+    def run_query_import(self, sql: str, overlap: str = "", **zones: str) -> ImportCounts | Question:
         with self._open_importer() as importer:
-            result = importer.import_file(plan_query(sql, QueryRows(sql)), Path("query"), "query", {}, overlap)
+            result = importer.import_file(plan_query(sql, QueryRows(sql, **zones)), Path("query"), "query", {}, overlap)
             importer.finish()
         return result
 

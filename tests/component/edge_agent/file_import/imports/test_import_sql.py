@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from edgewater.cli.main import main
 from edgewater.errors import StopError
 from tests.support.fakes.import_harness import MemoryImportHarness
 
@@ -82,3 +83,41 @@ def test_refused_query_writes_nothing(harness, sql, reason):
         harness.run_query_import(sql)
     assert not harness.list_imports()
     assert not harness.rows()
+
+
+@pytest.mark.parametrize(
+    ("ts", "timezone", "hours"),
+    [
+        ("epoch_ms(1767225600000)", "UTC", 0),
+        ("to_timestamp(1767225600)", "", 0),
+        ("to_timestamp(1767225600)", "UTC", 0),
+        ("TIMESTAMP '2026-01-01'", "America/Chicago", 6),
+        ("DATE '2026-01-01'", "+01:00", -1),
+    ],
+)
+def test_time_without_a_zone_is_in_the_zone_of_the_option(harness, ts, timezone, hours):
+    harness.run_query_import(select(ts=ts), timezone=timezone, project_zone="Europe/Vienna")
+    assert harness.rows() == Counter([("a", "n", AT_US + hours * 3_600_000_000, 1)])
+
+
+def test_repeated_hour_follows_the_order_and_skipped_hour_is_a_dead_letter(harness):
+    times = ["2026-10-25 02:30", "2026-10-25 02:10", "2026-03-29 02:30", "infinity"]
+    harness.run_query_import(select(ts=f"unnest({times})::TIMESTAMP"), timezone="Europe/Vienna")
+    day_us = AT_US + 297 * 86_400_000_000
+    assert harness.rows() == Counter(("a", "n", day_us + minutes * 60_000_000, 1) for minutes in (30, 70))
+    assert harness.dead_letters().total() == 2
+
+
+@pytest.mark.parametrize(
+    ("ts", "options", "reason"),
+    [
+        ("TIMESTAMP '2026-01-01'", [], "add --timezone America/Chicago for local times, or --timezone UTC"),
+        ("DATE '2026-01-01'", [], "ts has no zone"),
+        ("'2026-01-01 08:00'::TIMESTAMPTZ", ["--timezone", "America/Chicago"], "ts has a zone already"),
+    ],
+)
+def test_command_outside_utc_refuses_to_guess_the_zone(tmp_path, monkeypatch, capsys, ts, options, reason):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("EDGEWATER_PROJECT__TIMEZONE", "America/Chicago")
+    assert main(["import", "--sql", select(ts=ts), "--preview", *options]) != 0
+    assert reason in "".join(capsys.readouterr())
