@@ -125,12 +125,12 @@ def _run_query(arguments: argparse.Namespace) -> None:
 
     if result.note:
         print(f"note: {result.note}", file=sys.stderr)
-    _warn_of_row_order(snapshot, sql)
+    _warn_of_mistakes(snapshot, sql)
 
 
-def _warn_of_row_order(snapshot: Snapshot, sql: str) -> None:
+def _warn_of_mistakes(snapshot: Snapshot, sql: str) -> None:
     from lake.snapshots.saved_queries import JOB_TABLES, load_saved_queries
-    from lake.views.query_lint import lint_row_order
+    from lake.views.query_lint import lint_row_order, lint_unix_times
 
     views = {}
     if JOB_TABLES in snapshot.tables:
@@ -139,7 +139,14 @@ def _warn_of_row_order(snapshot: Snapshot, sql: str) -> None:
         except EdgewaterError as error:  # The result has been written, so the command must not fail.
             print(f"note: the views of jobs were not checked for mistakes: {error}", file=sys.stderr)
 
-    for warning in lint_row_order(sql, views):
+    def is_valid(select: str) -> bool:
+        try:
+            snapshot.query(f"FROM ({select}) LIMIT 0")
+        except EdgewaterError:
+            return False
+        return True
+
+    for warning in lint_row_order(sql, views) + lint_unix_times(sql, snapshot.timezone, is_valid):
         print(f"warning: {warning}", file=sys.stderr)
 
 

@@ -58,7 +58,7 @@ class CatalogEntry(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def timezone(self) -> str:
-        """The zone in which the query runs. It is the project's at the time of the first registration."""
+        """The zone in which the query runs. It is the project's, unless the entry had to keep an earlier one."""
         return str(self.options.get("timezone", "UTC"))
 
     def with_timezone(self, timezone: str) -> CatalogEntry:

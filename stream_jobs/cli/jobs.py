@@ -122,20 +122,21 @@ def _run_check(arguments: argparse.Namespace) -> int:
     from stream_jobs.jobs.queries import JobQueryError, check_final_inputs
     from stream_jobs.jobs.step_inputs import check_step_streams
 
-    job = load_job(arguments.file, read_project_timezone(find_settings_file(None, arguments.dir)))
+    timezone = read_project_timezone(find_settings_file(None, arguments.dir))
+    job = load_job(arguments.file, timezone)
     if not is_under_up():  # `up` still runs the job's other tables.
         try:
             check_final_inputs(job)
         except JobQueryError as error:
             raise StopError(f"{arguments.file}:{job.queries[error.table].line}: {error}") from None
 
-    snapshot, warnings = (None, []) if arguments.dir is None else _check_against_lake(job, arguments.dir)
+    snapshot, warnings = (None, []) if arguments.dir is None else _check_against_lake(job, arguments.dir, timezone)
     check_step_streams([job])
     print("\n".join([*_describe_job(job, snapshot), *(f"warning: {warning}" for warning in warnings)]))
     return 0
 
 
-def _check_against_lake(job: Job, directory: str) -> tuple[InternalSnapshot, list[str]]:
+def _check_against_lake(job: Job, directory: str, timezone: str | None) -> tuple[InternalSnapshot, list[str]]:
     """Plan the job's registration without committing it. Raise StopError if it would be refused."""
     from lake.commits import open_commits
     from lake.derived.catalog_listing import list_entries
@@ -144,9 +145,12 @@ def _check_against_lake(job: Job, directory: str) -> tuple[InternalSnapshot, lis
     from stream_jobs.engine.registration import plan_registration
     from stream_jobs.engine.stopped_tables import predict_stopped_tables
     from stream_jobs.engine.table_zones import describe_other_zones
+    from stream_jobs.engine.zone_change import plan_zone_change
 
     snapshot = open_commits(locate_lake(Path(directory)) or directory).snapshot(merged=False)
     change = CatalogChange(snapshot, list_entries(snapshot))
+    if timezone is not None:
+        plan_zone_change(change, timezone, job_name=job.name)
     plan_registration(change, job, {})
     stopped = [table.describe() for table in predict_stopped_tables(snapshot, change.entries)]
     return snapshot, change.warnings + describe_other_zones(job, change.entries) + stopped
@@ -212,7 +216,7 @@ def _describe_plans(job: Job, snapshot: InternalSnapshot | None) -> list[str]:
             rows.append((name, "view", VIEW_STATUS.refresh, VIEW_STATUS.queries_see))
         if plan is not None and (missing := [table for table in plan.missing if table not in job.queries]):
             notes.append(f"note: the columns of {', '.join(missing)} are not known, so the plan of {name} may change")
-    for line, warning in lint_queries(job, snapshot.catalog if snapshot else ()):
+    for line, warning in lint_queries(job, snapshot.catalog if snapshot else (), snapshot):
         notes.append(f"warning: line {line}: {warning}")
     return [*(f"  {line}" for line in align_columns(rows)), *notes]
 

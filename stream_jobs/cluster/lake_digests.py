@@ -11,7 +11,7 @@ Limits: a further host makes one request every FETCH_INTERVAL_S. The first host 
 import contextlib
 import logging
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from edgewater.errors import FencedError
 from edgewater.status.jobs import ProjectDifference
@@ -105,11 +105,15 @@ def guard_job(lake: Commits, digest: str) -> Commits:
 class ProjectWatch(PeriodicCheck):
     """The default worker's thread that stores the digests on the first host, and fetches them on the others.
 
-    The first host also records `timezone`. It does so only once, so that workers that disagree do not take turns.
+    The first host also records `timezone`, and then calls `follow_zone` with it. It does so only once, so that workers
+    that disagree do not take turns.
     """
 
-    def __init__(self, lake: Commits, timezone: str | None = None) -> None:
+    def __init__(
+        self, lake: Commits, timezone: str | None = None, follow_zone: Callable[[Commits, str], None] | None = None
+    ) -> None:
         self._lake = lake
+        self._follow_zone = follow_zone
         self._unrecorded_zone = timezone
         self._stored = StoredDigests(lake)
         self._is_further = is_further_host()
@@ -138,7 +142,10 @@ class ProjectWatch(PeriodicCheck):
             if own is not None and own != self._stored.read(self._lake.list_positions()):
                 store_own_digests(self._lake)
             if self._unrecorded_zone is not None:
-                record_timezone(guard_generation(self._lake), self._unrecorded_zone)
+                lake = guard_generation(self._lake)
+                record_timezone(lake, self._unrecorded_zone)
+                if self._follow_zone is not None:
+                    self._follow_zone(lake, self._unrecorded_zone)
                 self._unrecorded_zone = None
 
     def find_difference(self) -> ProjectDifference | None:

@@ -55,7 +55,7 @@ from .sources.reader import read_stored_sources
 from .step_edits import mark_edited_steps
 from .steps.local_runner import describe_job, override_keys
 from .steps.step_input import check_step_input
-from .table_zones import check_view_zones
+from .table_zones import check_view_zones, record_first_zone
 
 _log = logging.getLogger("edgewater.worker")
 
@@ -178,6 +178,7 @@ class _Registration:
                 release_table(self._change, self._previous[name])
         self._change.warnings += describe_steps_without_rows(self._job)
         edits.record()
+        record_first_zone(self._change, entries, self._job.timezone)
         self._change.entries = [*self._others, *entries]
 
     def _list_released(self, entries: Iterable[CatalogEntry]) -> dict[str, CatalogEntry]:

@@ -22,6 +22,7 @@ from stream_jobs.jobs.step_coverage import COVERAGE, Omission, decode_coverage, 
 
 from .final_tables import IDLE_INTERVAL_S
 from .steps.status import describe_dominant_key, read_step_status
+from .table_zones import describe_kept_zone, read_catalog_zone
 
 VIEW_STATUS = TableStatus("on every read", "current rows", Progress())
 BATCH_STATUS = TableStatus("appends for each batch of the log", "the appended rows", Progress())
@@ -42,6 +43,8 @@ class TableDescription:
     missed_rows: tuple[str, ...] = ()
     clock_wait_s: float | None = None
     """For how long a jump of the clock has held back the next window of a final table, if it does."""
+    zone_note: str = ""
+    """A sentence about its time zone, if that is not the project's."""
 
     @property
     def warnings(self) -> list[str]:
@@ -71,6 +74,8 @@ class TableDescription:
         entry = self.entry
         status = self.status
         notes = [*list_notes(status.progress), *self.missed_rows]
+        if self.zone_note:
+            notes.append(self.zone_note)
         warnings = self.warnings
         if dominant_key := describe_dominant_key(status.progress.backfill):
             warnings.append(dominant_key)
@@ -112,13 +117,17 @@ def describe_tables(snapshot: InternalSnapshot, clock: ClockHistory | None = Non
     """
     entries = sorted(list_entries(snapshot), key=lambda entry: (entry.job_name, entry.name))
     now_us = time.time_ns() // 1000
+    project_zone = read_catalog_zone(snapshot)
     tables = []
     for entry in entries:
         status = _read_status(snapshot, entry)
         refusal = snapshot.progress.read_state(entry.name + REFUSED).decode()
         waits = tuple(describe_waits(snapshot, entry, now_us))
         missed_rows = _describe_missed_rows(snapshot, entry) if entry.kind == "batch" else ()
-        tables.append(TableDescription(entry, status, refusal, waits, missed_rows))
+        zone_note = ""
+        if entry.query and project_zone is not None and entry.timezone != project_zone:
+            zone_note = describe_kept_zone([entry.name], entry.timezone, project_zone)
+        tables.append(TableDescription(entry, status, refusal, waits, missed_rows, zone_note=zone_note))
 
     if clock is None or clock.trusted_us == clock.latest_us:
         return tables

@@ -1,18 +1,33 @@
-"""Check the time zones of a job's tables and views, which keep the zone in which they were first registered."""
+"""Check the time zones of a job's tables and views. `zone_change.py` moves them to a new zone of the project."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from edgewater.errors import RejectError
+from lake.refresh.catalog_change import CatalogChange
 from lake.snapshots.catalog import CatalogEntry
+from lake.snapshots.internal_snapshot import InternalSnapshot
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.queries import QueryChecker
+
+CATALOG_ZONE_POSITION = "edgewater_project/catalog_timezone", 0
+
+
+def read_catalog_zone(snapshot: InternalSnapshot) -> str | None:
+    """Return the project's zone as the catalog has last followed it, or None if that is not recorded."""
+    return snapshot.progress.read_state(*CATALOG_ZONE_POSITION).decode() or None
+
+
+def record_first_zone(change: CatalogChange, entries: Iterable[CatalogEntry], timezone: str) -> None:
+    """Record `timezone` as the catalog's, if the change is about to give the lake its first queries in `entries`."""
+    if any(entry.query for entry in entries) and not any(entry.query for entry in change.entries):
+        change.states[CATALOG_ZONE_POSITION] = timezone.encode()
 
 
 def check_view_zones(catalog: Sequence[CatalogEntry], changed: Sequence[CatalogEntry], checker: QueryChecker) -> None:
     """Raise RejectError if a query would compute a view in another zone than the view's, and so get other rows."""
     views = {entry.name: entry for entry in catalog if entry.kind == "view"}
     for reader in catalog:
-        read_views = [*_list_read_views(reader, views, set())] if reader.query else []
+        read_views = [*list_read_views(reader, views, set())] if reader.query else []
         if not any(entry in changed for entry in (reader, *read_views)):
             continue
 
@@ -25,12 +40,12 @@ def check_view_zones(catalog: Sequence[CatalogEntry], changed: Sequence[CatalogE
                 )
 
 
-def _list_read_views(reader: CatalogEntry, views: Mapping[str, CatalogEntry], seen: set[str]) -> Iterator[CatalogEntry]:
+def list_read_views(reader: CatalogEntry, views: Mapping[str, CatalogEntry], seen: set[str]) -> Iterator[CatalogEntry]:
     for name in reader.reads:
         if name in views and name not in seen:
             seen.add(name)
             yield views[name]
-            yield from _list_read_views(views[name], views, seen)
+            yield from list_read_views(views[name], views, seen)
 
 
 def describe_other_zones(job: Job, entries: Iterable[CatalogEntry]) -> list[str]:
@@ -40,8 +55,11 @@ def describe_other_zones(job: Job, entries: Iterable[CatalogEntry]) -> list[str]
         if entry.job_name == job.name and entry.name in job.queries and entry.timezone != job.timezone:
             names_by_zone.setdefault(entry.timezone, []).append(entry.name)
 
-    return [
-        f"the time zone of {', '.join(names)} stays {zone}, although the project's is {job.timezone}; a table or view "
+    return [describe_kept_zone(names, zone, job.timezone) for zone, names in names_by_zone.items()]
+
+
+def describe_kept_zone(names: Iterable[str], zone: str, project_zone: str) -> str:
+    return (
+        f"the time zone of {', '.join(names)} stays {zone}, although the project's is {project_zone}; a table or view "
         "gets the project's zone when you give it a new name"
-        for zone, names in names_by_zone.items()
-    ]
+    )

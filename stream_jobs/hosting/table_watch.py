@@ -39,6 +39,8 @@ def _list_notices(tables: list[TableDescription]) -> Iterator[Notice]:
         if notes := list_notes(table.status.progress):
             text = f"table {name} of job {job}: {'; '.join(notes)}"[:_TEXT_CHARACTERS_MAX]
             yield Notice(level="note", kind="results", name=name, text=text, job=job)
+        if table.zone_note:
+            yield Notice(level="note", kind="time zone", name=name, text=f"job {job}: {table.zone_note}", job=job)
 
 
 class TableWatch(PeriodicCheck):

@@ -7,7 +7,7 @@ column that a device may still send, its errors appear when it runs.
 import os
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cache, partial
 
 import pyarrow as pa
 
@@ -33,7 +33,7 @@ from lake.tables.schema import BUILTIN_TABLES, HOURS, MERGE_RULE_KEY, arrow_sche
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 from lake.views.all_readings_view import READINGS_ALL
-from lake.views.query_lint import lint_query
+from lake.views.query_lint import lint_query, lint_unix_times
 from lake.views.view_zones import view_differs_in_zone
 from stream_jobs.jobs.final_definitions import final_options, late_view
 from stream_jobs.jobs.final_plans import FinalPlan, plan_final_query
@@ -92,11 +92,26 @@ def _create_empty_snapshot() -> InternalSnapshot:
     return InternalSnapshot(DirectoryStorage(os.devnull), 0, {}, planner=SnapshotPlanner())
 
 
-def lint_queries(job: Job, catalog: Iterable[CatalogEntry]) -> list[tuple[int, str]]:
+def lint_queries(
+    job: Job, catalog: Collection[CatalogEntry], snapshot: InternalSnapshot | None = None
+) -> list[tuple[int, str]]:
     """Return the line and a warning for each probable mistake. `catalog` has the zones of existing tables."""
+
+    @cache
+    def create_checker() -> QueryChecker:
+        checker = QueryChecker(job, snapshot or _create_empty_snapshot())
+        checker.check_all(accepted=job.queries)
+        return checker
+
+    def is_valid(name: str, select: str) -> bool:
+        return create_checker().can_bind(name, select)
+
+    zones = {entry.name: entry.timezone for entry in catalog}
     warnings = []
     for name, query in job.queries.items():
-        warnings += [(query.line, f"{name}: {warning}") for warning in lint_query(name, query.text)]
+        findings = lint_query(name, query.text)
+        findings += lint_unix_times(query.text, zones.get(name, job.timezone), partial(is_valid, name))
+        warnings += [(query.line, f"{name}: {warning}") for warning in findings]
     for name, warning in lint_local_days(job, catalog).items():
         warnings.append((job.queries[name].line, f"{name}: {warning}"))
     return warnings
@@ -138,6 +153,13 @@ class QueryChecker:
         plan = plan_query(table, query, self._views, partial(self._describe, table, query), timezone)
         check_determinism(table, plan.sql)
         return plan
+
+    def can_bind(self, table: str, query: str) -> bool:
+        """Return True if `query` is known to be valid over the tables checked so far."""
+        try:
+            return self._bind(table, query, analyze_query(query).tables) is not None
+        except RejectError:
+            return False
 
     def find_impossible_finals(self, step_tables: Collection[str]) -> dict[str, str]:
         """Return why final queries will fail once the tables of stateful steps exist, by name.

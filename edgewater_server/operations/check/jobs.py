@@ -16,9 +16,11 @@ from lake.derived.catalog_listing import list_entries
 from lake.names.references import Kind, Reference
 from lake.refresh.catalog_change import CatalogChange
 from lake.snapshots.catalog import CatalogEntry
+from lake.snapshots.internal_snapshot import InternalSnapshot
 from stream_jobs.engine.registration import plan_registration, register_job
 from stream_jobs.engine.stopped_tables import find_impossible_finals, predict_stopped_tables
 from stream_jobs.engine.table_zones import describe_other_zones
+from stream_jobs.engine.zone_change import plan_zone_change
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.jobs.queries import lint_queries
@@ -106,6 +108,7 @@ def check_job(
     jobs.tables.update(job.tables)
 
     catalog: list[CatalogEntry] = []
+    snapshot: InternalSnapshot | None = None
     with findings.recording_error(location):
         with open_commits(scratch_lake) as commits:
             # An existing lake applies the rules of retention only to new and changed tables.
@@ -115,6 +118,7 @@ def check_job(
         else:
             change = _plan_on_lake(job, retention_s, lake)
             catalog = change.entries
+            snapshot = change.snapshot
             jobs.entries += [entry for entry in catalog if entry.job_name == job.name]
             warnings = change.warnings + describe_other_zones(job, catalog)
         findings.warnings += [f"{location}: {warning}" for warning in warnings]
@@ -125,7 +129,7 @@ def check_job(
         jobs.query_locations[name] = query_location
         references = list_job_query_references(job.name, [query.text])
         jobs.references += [(reference, query_location) for reference in references]
-    findings.warnings += [f"{file}:{line}: {warning}" for line, warning in lint_queries(job, catalog)]
+    findings.warnings += [f"{file}:{line}: {warning}" for line, warning in lint_queries(job, catalog, snapshot)]
     return jobs
 
 
@@ -134,6 +138,7 @@ def _plan_on_lake(job: Job, retention_s: Mapping[str, int], lake: str) -> Catalo
     with open_commits(lake) as commits:
         snapshot = commits.snapshot(merged=False)
         change = CatalogChange(snapshot, list_entries(snapshot))
+        plan_zone_change(change, job.timezone, job_name=job.name)
         plan_registration(change, job, retention_s)
     return change
 

@@ -50,12 +50,12 @@ def list_definitions(catalog: Iterable[CatalogEntry], step: str) -> tuple[Catalo
 
 
 def is_edited(definitions: Iterable[CatalogEntry], catalog: Mapping[str, CatalogEntry]) -> bool:
-    """Return True if `catalog` lacks one of `definitions`, or has it with another kind, query, input or key."""
+    """Return True if `catalog` lacks one of `definitions`, or has it with another kind, query, input, key or zone."""
     return any(old.name not in catalog or _identify(old) != _identify(catalog[old.name]) for old in definitions)
 
 
 def _identify(entry: CatalogEntry) -> tuple[object, ...]:
-    return entry.kind, entry.select, entry.options.get("key")
+    return entry.kind, entry.select, entry.options.get("key"), entry.timezone
 
 
 def read_slots(source: StepInput) -> list[Progress]:

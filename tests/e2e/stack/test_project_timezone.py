@@ -37,7 +37,7 @@ def _in_new_project(tmp_path, monkeypatch):
     Path("days.sql").write_text("SELECT ts::DATE AS day FROM readings")
 
 
-def test_query_and_new_views_follow_the_project_and_check_names_views_that_differ():
+def test_query_and_new_views_follow_the_project_and_check_names_views_that_will_move():
     open_commits("edgewater-data/lake", create=True).close()
     sql = f"SELECT TIMESTAMPTZ '{AFTER_MIDNIGHT}'::DATE AS day"
     assert "2026-06-01" in run_command("query", sql)
@@ -45,7 +45,7 @@ def test_query_and_new_views_follow_the_project_and_check_names_views_that_diffe
 
     run_command("jobs", "run", "days.sql")
     SETTINGS.write_text(SETTINGS.read_text().replace("Europe/Vienna", "Asia/Tokyo"))
-    assert "of days stays Europe/Vienna, although the project's is Asia/Tokyo" in run_command("check", "days.sql")
+    assert "of days changes from Europe/Vienna to Asia/Tokyo" in run_command("check", "days.sql")
 
 
 @pytest.mark.extended
