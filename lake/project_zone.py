@@ -9,9 +9,11 @@ from pathlib import Path
 from edgewater.settings.project import read_project_timezone
 from edgewater.system.time_zones import check_timezone
 from lake.commits import Commits
+from lake.snapshots.catalog import CATALOG_POSITION
 from lake.snapshots.progress import ProgressStore
 
 _ZONE_POSITION = "edgewater_project/timezone", 0
+CATALOG_ZONE_POSITION = "edgewater_project/catalog_timezone", 0
 
 
 def find_timezone(lake: Commits | None, settings_file: Path | None = None, explicit: str | None = None) -> str:
@@ -41,6 +43,26 @@ def record_timezone(lake: Commits, timezone: str) -> None:
     store = ProgressStore(lake.storage, lake.list_positions())
     if _read_record(store) != timezone:
         lake.write({}, [store.update_state(*_ZONE_POSITION, timezone.encode())])
+
+
+def read_catalog_zone(store: ProgressStore) -> str | None:
+    """Return the project's zone as the jobs' catalog has last followed it, or None if that is not recorded."""
+    return store.read_state(*CATALOG_ZONE_POSITION).decode() or None
+
+
+def adopt_catalog_zone(lake: Commits, timezone: str) -> str:
+    """Return the catalog's zone. That of an earlier release has none, and gets `timezone` without moving any table.
+
+    Raises:
+        FencedError: Another process has recorded a zone in the meantime, or the handle's guard objects.
+        RetryError: The storage failed.
+    """
+    store = ProgressStore(lake.storage, lake.list_positions())
+    if (catalog_zone := read_catalog_zone(store)) is not None:
+        return catalog_zone
+    if store.get_transaction(CATALOG_POSITION) > 0:  # Otherwise the first registration makes the record.
+        lake.write({}, [store.update_state(*CATALOG_ZONE_POSITION, timezone.encode())])
+    return timezone
 
 
 def _read_record(store: ProgressStore) -> str:

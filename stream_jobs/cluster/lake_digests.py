@@ -17,7 +17,7 @@ from edgewater.errors import FencedError
 from edgewater.status.jobs import ProjectDifference
 from edgewater.status.periodic import PeriodicCheck
 from lake.commits import Commits
-from lake.project_zone import record_timezone
+from lake.project_zone import adopt_catalog_zone, record_timezone
 from lake.snapshots.progress import ProgressStore
 from lake.transaction_log.log_state import LogState, PositionState
 
@@ -105,8 +105,8 @@ def guard_job(lake: Commits, digest: str) -> Commits:
 class ProjectWatch(PeriodicCheck):
     """The default worker's thread that stores the digests on the first host, and fetches them on the others.
 
-    The first host also records `timezone`, and then calls `follow_zone` with it. It does so only once, so that workers
-    that disagree do not take turns.
+    The first host also records `timezone`, and calls `follow_zone` if the catalog has another. It does so only once, so
+    that workers that disagree do not take turns.
     """
 
     def __init__(
@@ -144,7 +144,8 @@ class ProjectWatch(PeriodicCheck):
             if self._unrecorded_zone is not None:
                 lake = guard_generation(self._lake)
                 record_timezone(lake, self._unrecorded_zone)
-                if self._follow_zone is not None:
+                is_changed = adopt_catalog_zone(lake, self._unrecorded_zone) != self._unrecorded_zone
+                if is_changed and self._follow_zone is not None:
                     self._follow_zone(lake, self._unrecorded_zone)
                 self._unrecorded_zone = None
 

@@ -11,6 +11,7 @@ from lake.derived.planner import list_views
 from lake.derived.retention_waits import describe_waits
 from lake.derived.sources import describe_source
 from lake.derived.status import TableStatus, list_notes, list_warnings, read_stored_status
+from lake.project_zone import read_catalog_zone
 from lake.snapshots.catalog import CatalogEntry
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.snapshots.progress import REFUSED, Backfill, Progress
@@ -22,7 +23,7 @@ from stream_jobs.jobs.step_coverage import COVERAGE, Omission, decode_coverage, 
 
 from .final_tables import IDLE_INTERVAL_S
 from .steps.status import describe_dominant_key, read_step_status
-from .table_zones import describe_kept_zone, read_catalog_zone
+from .table_zones import describe_kept_zone
 
 VIEW_STATUS = TableStatus("on every read", "current rows", Progress())
 BATCH_STATUS = TableStatus("appends for each batch of the log", "the appended rows", Progress())
@@ -117,7 +118,7 @@ def describe_tables(snapshot: InternalSnapshot, clock: ClockHistory | None = Non
     """
     entries = sorted(list_entries(snapshot), key=lambda entry: (entry.job_name, entry.name))
     now_us = time.time_ns() // 1000
-    project_zone = read_catalog_zone(snapshot)
+    project_zone = read_catalog_zone(snapshot.progress)
     tables = []
     for entry in entries:
         status = _read_status(snapshot, entry)

@@ -3,18 +3,11 @@
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from edgewater.errors import RejectError
+from lake.project_zone import CATALOG_ZONE_POSITION
 from lake.refresh.catalog_change import CatalogChange
 from lake.snapshots.catalog import CatalogEntry
-from lake.snapshots.internal_snapshot import InternalSnapshot
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.queries import QueryChecker
-
-CATALOG_ZONE_POSITION = "edgewater_project/catalog_timezone", 0
-
-
-def read_catalog_zone(snapshot: InternalSnapshot) -> str | None:
-    """Return the project's zone as the catalog has last followed it, or None if that is not recorded."""
-    return snapshot.progress.read_state(*CATALOG_ZONE_POSITION).decode() or None
 
 
 def record_first_zone(change: CatalogChange, entries: Iterable[CatalogEntry], timezone: str) -> None:

@@ -14,10 +14,10 @@ import msgspec
 
 from edgewater.errors import RejectError
 from lake.commits import Commits
-from lake.derived.catalog_listing import list_entries
 from lake.derived.frozen_results import has_results
 from lake.derived.horizons import find_lost_horizon, find_refusal, read_retentions
 from lake.derived.planner import plan_in_snapshot
+from lake.project_zone import CATALOG_ZONE_POSITION, read_catalog_zone
 from lake.refresh.catalog_change import CatalogChange, change_catalog
 from lake.refresh.release import fence_table, forget_table
 from lake.snapshots.catalog import CatalogEntry
@@ -30,32 +30,20 @@ from stream_jobs.jobs.queries import LATE_SUFFIX, QueryChecker
 
 from .step_edits import mark_edited_steps
 from .steps.state_entries import StateTable
-from .table_zones import CATALOG_ZONE_POSITION, list_read_views, read_catalog_zone
+from .table_zones import list_read_views
 
 _log = logging.getLogger("edgewater.worker")
 
 
 def follow_project_zone(lake: Commits, timezone: str) -> None:
-    """Move the catalog to `timezone`, which is the project's.
-
-    Raises:
-        FencedError: Another process has recorded a zone in the meantime, or the handle's guard objects.
-        RetryError: The lake is unavailable.
-    """
-    snapshot = lake.snapshot(held=False, merged=False)
-    previous_zone = read_catalog_zone(snapshot)
-    if previous_zone is None:
-        # The entries are from an earlier release. Without any, the first registration makes the record.
-        if any(entry.query for entry in list_entries(snapshot)):
-            lake.write({}, [snapshot.progress.update_state(*CATALOG_ZONE_POSITION, timezone.encode())])
-    elif previous_zone != timezone:
-        for warning in change_catalog(lake, partial(plan_zone_change, timezone=timezone)).warnings:
-            _log.warning("%s", warning)
+    """Move the catalog to `timezone`, which is the project's. Raise RetryError if the lake is unavailable."""
+    for warning in change_catalog(lake, partial(plan_zone_change, timezone=timezone)).warnings:
+        _log.warning("%s", warning)
 
 
 def plan_zone_change(change: CatalogChange, timezone: str, *, job_name: str | None = None) -> None:
     """Fill in the change that moves the catalog to `timezone`. With `job_name`, warn only of that job's entries."""
-    previous_zone = read_catalog_zone(change.snapshot)
+    previous_zone = read_catalog_zone(change.snapshot.progress)
     if previous_zone in (None, timezone):
         return
 

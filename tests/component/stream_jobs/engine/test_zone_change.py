@@ -4,9 +4,9 @@ from datetime import timedelta
 
 import pytest
 
+from lake.project_zone import CATALOG_ZONE_POSITION
 from stream_jobs.cluster.lake_digests import ProjectWatch
 from stream_jobs.engine.registration import register_job
-from stream_jobs.engine.table_zones import CATALOG_ZONE_POSITION
 from stream_jobs.engine.zone_change import follow_project_zone
 from stream_jobs.hosting.table_watch import TableWatch
 from tests.support.data.keyed_steps import FIRST
@@ -23,6 +23,10 @@ def harness(tmp_path, monkeypatch):
     harness = RetentionHarness(tmp_path)
     with harness.lake:
         yield harness
+
+
+def start_in_zone(harness, zone):
+    ProjectWatch(harness.lake, zone, follow_project_zone).check()
 
 
 def list_names_in(harness, zone):
@@ -42,7 +46,7 @@ def test_results_are_computed_again_in_the_new_zone(harness, has_retention):
     harness.run(job)
     harness.expire()
 
-    ProjectWatch(harness.lake, CHICAGO, follow_project_zone).check()
+    start_in_zone(harness, CHICAGO)
     expected = [(get_day(97), 1), (get_day(98), 1), (get_day(99), 1)]
     merged = harness.lake.snapshot().query("FROM t ORDER BY start").dicts()
     assert [(row["start"], row["n"]) for row in merged] == expected
@@ -63,7 +67,7 @@ def test_frozen_and_final_tables_keep_their_zone_with_their_views_and_are_named(
     job.sql("closed", HOURLY, final="10 min")
     register_job(harness.lake, job)
 
-    follow_project_zone(harness.lake, CHICAGO)
+    start_in_zone(harness, CHICAGO)
     job.timezone = CHICAGO
     harness.run(job)
 
@@ -82,7 +86,7 @@ def test_step_over_a_view_is_marked_as_after_an_edit(harness):
     harness.send_days(99)
     harness.run(add_step(build_job(kind="view", v=DATES.replace("SELECT", "SELECT device,")), "t", "v", keyed=True))
 
-    follow_project_zone(harness.lake, CHICAGO)
+    start_in_zone(harness, CHICAGO)
 
     earlier = harness.lake.snapshot().progress.read_progress("t").earlier
     assert [(entry.name, entry.timezone) for entry in earlier] == [("t", "UTC"), ("v", "UTC")]
@@ -97,5 +101,5 @@ def test_upgrade_moves_nothing_and_a_later_change_only_the_replaced_zone(harness
     harness.lake.write({}, [store.update_state(*CATALOG_ZONE_POSITION, b"")])  # Earlier releases have no record.
 
     for zone in ("Europe/Vienna", CHICAGO):
-        follow_project_zone(harness.lake, zone)
+        start_in_zone(harness, zone)
         assert (list_names_in(harness, "UTC"), list_names_in(harness, zone)) == (["old"], ["new"])
