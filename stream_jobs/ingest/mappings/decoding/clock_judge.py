@@ -31,7 +31,7 @@ from edgewater.protocol.own_times import (
 from stream_jobs.ingest.mappings.definition.rules import MappingRule
 
 from .live_times import LIVE_TOLERANCE_US, TimeFault, TimeProblem, is_local
-from .payload_times import convert_formatted_time, is_bare_time, parse_time_us, parse_times_us
+from .payload_times import convert_formatted_time, is_bare_time, parse_time, parse_time_us, parse_times_us
 from .time_verdicts import DEVICES_MAX, TimeVerdict, TimeVerdicts, find_verdict
 
 OUTER_PREFIX = "../"
@@ -83,6 +83,18 @@ class FieldJudge:
     ) -> int | None:
         """Return the time of a message's only sample, or None for the time of receipt."""
         history = self._histories.get(device)
+        if (
+            type(value) is int and device not in self.evidence
+        ):  # The usual numbers get the receipt, and tell nothing new.
+            if history is None:
+                if _is_never_live(value, received_us):
+                    return None
+            elif history[-1].zone and (
+                abs(value * 1_000_000 - received_us) <= LIVE_TOLERANCE_US
+                or abs(value * 1000 - received_us) <= LIVE_TOLERANCE_US
+            ):
+                return None
+
         verdict = find_verdict(history, received_us) if history else None
         if verdict is not None and verdict.zone is None:
             self._report_wrong(rule, device, value)
@@ -139,24 +151,29 @@ class FieldJudge:
         messages: Sequence[Hashable],
     ) -> dict[int, int]:
         """Like `date_sample()` for many messages. Return the times by index. The device "" skips a message."""
-        numbers_us = None
-        if {*map(type, values)} <= {int, float}:
-            if not self._histories and max(values) < (min(received_us) - LIVE_TOLERANCE_US) // 1_000_000:
-                return {}  # In no unit is one of them live, so they may be uptimes or durations.
-            parsed = parse_times_us(values, "UTC", received_us)
-            numbers_us = parsed.times_us
-            for index in parsed.invalid_indexes:
-                numbers_us[index] = 0
-
-        times_us = {}
         histories = self._histories
+        if not histories and {*map(type, values)} <= {int, float} and _is_never_live(max(values), min(received_us)):
+            return {}
+
+        by_zone = _read_in_each_zone(rule, values, received_us)
+        usual_us = by_zone.get(rule.timezone)
+        local_us = by_zone.get(rule.project_zone, usual_us)
+        times_us = {}
         for index, device in enumerate(devices):
             at_us = received_us[index]
-            if numbers_us is not None and device not in self.evidence:
-                is_live = -LIVE_TOLERANCE_US <= numbers_us[index] - at_us <= LIVE_TOLERANCE_US
-                history = histories.get(device)
-                if (is_live and history[-1].zone) if history else not is_live:
-                    continue  # It gets the receipt, and tells nothing new.
+            if usual_us and local_us and device not in self.evidence:
+                # Most messages get the receipt, and tell nothing new.
+                if (history := histories.get(device)) is None:
+                    if (
+                        abs(usual_us[index] - at_us) > LIVE_TOLERANCE_US
+                        and abs(local_us[index] - at_us) > LIVE_TOLERANCE_US
+                    ):
+                        continue
+                else:
+                    verdict = history[-1]
+                    column = by_zone.get(verdict.zone)
+                    if column and verdict.since_us <= at_us and abs(column[index] - at_us) <= LIVE_TOLERANCE_US:
+                        continue
             if device and (time_us := self.date_sample(rule, device, values[index], at_us, messages[index])):
                 times_us[index] = time_us
         return times_us
@@ -243,10 +260,10 @@ class FieldJudge:
 
     def _note_backdated(self, device: str, time_us: int, received_us: int, message: Hashable, *, may_lag: bool) -> None:
         """With `may_lag`, a recent time that advances is never wrong, because daily meters report so."""
-        if not self._is_news(device, received_us):
+        doubt = self.evidence.get(device)
+        if not (self._is_news(device, received_us) if doubt is None else received_us >= doubt.last_received_us):
             return
         lag_us = received_us - time_us
-        doubt = self.evidence.get(device)
         if (
             type(doubt) is not _Doubt
             or (may_lag and time_us > doubt.last_time_us and lag_us <= AGE_MAX_US)
@@ -293,6 +310,35 @@ class FieldJudge:
         if TimeFault.WRONG not in self._problems:
             field = self._field.removeprefix(OUTER_PREFIX)
             self._problems[TimeFault.WRONG] = TimeProblem(TimeFault.WRONG, rule, "", str(value), device, field)
+
+
+def _is_never_live(number: float, received_us: int) -> bool:
+    """Return True for a number that is before the receipt in any unit, as most uptimes and durations are."""
+    return number < (received_us - LIVE_TOLERANCE_US) // 1_000_000
+
+
+def _read_in_each_zone(rule: MappingRule, values: list[Any], received_us: Sequence[int]) -> dict[str | None, list[int]]:
+    """Return a column of numbers or of bare times as it reads in each possible zone, with 0 for an invalid time.
+
+    Return nothing for any other column, and on a day when the clocks change.
+    """
+    zones = {rule.timezone, rule.project_zone or rule.timezone}
+    types = {*map(type, values)}
+    if types <= {int, float}:
+        parsed = parse_times_us(values, "UTC", received_us)
+        for index in parsed.invalid_indexes:
+            parsed.times_us[index] = 0
+        return dict.fromkeys(zones, parsed.times_us)
+    if types != {str} or not is_bare_time(values[0]) or not all(map(is_bare_time, texts := {*values})):
+        return {}
+
+    columns: dict[str | None, list[int]] = {}
+    for zone in zones:
+        times_us = {text: time for text in texts if type(time := parse_time(text, zone) or 0) is int}
+        if len(times_us) < len(texts):
+            return {}
+        columns[zone] = [times_us[text] for text in values]
+    return columns
 
 
 def _is_same_in_project_zone(rule: MappingRule, value: Any, utc_us: int) -> bool:

@@ -26,6 +26,7 @@ from stream_jobs.kafka.client import TopicRecord
 
 from .checkpoints import ChunkPlan, compute_chunk_digest
 from .earlier_spellings import EarlierTopicRoute
+from .earlier_times import EarlierClockJudge
 
 CHUNK_BYTES_MAX = 4 * MIB
 CHUNK_DEVICES = 250
@@ -131,6 +132,7 @@ class ChunkDecoder:
                 route_type=EarlierTopicRoute if is_before_0_10 else TopicRoute,
                 schemas_from=decoder,
             )
+            handler.decoder.clocks = EarlierClockJudge()
             try:
                 chunk = self.decode(
                     records, plan.time_us, () if is_before_0_10 else delays_us, skips_tombstones=is_before_0_10

@@ -16,6 +16,7 @@ from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
 from stream_jobs.ingest.mappings.decoding.device_owners import DeviceOwners
 from stream_jobs.ingest.mappings.decoding.live_times import TimeFault
 from stream_jobs.ingest.mappings.definition.config import parse_document
+from stream_jobs.ingest.mappings.kafka_source.earlier_times import EarlierClockJudge
 from stream_jobs.ingest.mappings.owner_file import OwnerFile, read_owners
 from stream_jobs.ingest.mappings.standby.election import Election, Offer, elect_owners
 from stream_jobs.ingest.mappings.standby.shared_owners import SharedOwners
@@ -143,6 +144,13 @@ def test_several_samples_count_together(write, days):
     times_us = [item.time_us for item in create_decoder().decode("t/d", payload, NOW_S * SECOND_US)]
     assert to_seconds(times_us) == [day * DAY_S for day in days]
     assert create_decoder().uniform.decode_array("t/d", payload, NOW_S * SECOND_US).times_us == times_us
+
+
+def test_unfinished_chunk_of_the_last_release_gets_the_times_of_that_release():
+    decoder = create_decoder()
+    decoder.clocks = EarlierClockJudge()
+    series = [(0, number(0)), (2, number(2)), (3, number(-600)), (4, aware(-8 * DAY_S)), (5, aware(-DAY_S))]
+    assert send(decoder, series) == [0, 2, 3, 4, -DAY_S]
 
 
 def judge_two_devices(owners):
