@@ -9,8 +9,9 @@ import msgspec
 from edgewater.protocol.own_times import OWN_TIME_KEYS
 from stream_jobs.ingest.mappings.definition.rules import MappingRule
 
-from .clock_judge import OUTER_PREFIX, ClockJudge
+from .clock_judge import ClockJudge
 from .decoded_items import DecodedItem
+from .field_judge import OUTER_PREFIX
 from .items import Item
 from .live_times import MessageTimes, is_unreadable
 from .payload_times import ParsedTimes, is_bare_time, parse_times_us
@@ -99,6 +100,8 @@ def read_time_columns(
         indexes = range(len(received_us))
         if not own_us:
             return ParsedTimes([*received_us], [*indexes])
+        if len(own_us) == len(indexes):
+            return ParsedTimes([own_us[index] for index in indexes], [])
         untimed = [*itertools.filterfalse(own_us.__contains__, indexes)]
         return ParsedTimes([*map(own_us.get, indexes, received_us, strict=True)], untimed)
 
@@ -118,13 +121,17 @@ def read_time_columns(
     if not rule.project_zone or not any(map(is_bare_time, {*values})):
         return parsed
 
+    named_judge = judge.get_named_judge(rule)
+    if named_judge.is_settled(devices, "UTC", parsed.times_us, received_us):
+        return parsed
+
     valid = [*itertools.filterfalse({*parsed.invalid_indexes}.__contains__, range(len(values)))]
     if is_one_message and valid:
         times = MessageTimes()
         times.values = {parsed.times_us[index]: values[index] for index in valid}
         return parsed if choose_message_zone(judge, rule, topics[0], devices, times, received_us[0]) == "UTC" else None
 
-    choose_zone = judge.get_named_judge(rule).choose_zone
+    choose_zone = named_judge.choose_zone
     for index in valid:
         utc_us = parsed.times_us[index]
         if choose_zone(rule, topics[index], (devices[index],), values[index], utc_us, received_us[index]) != "UTC":

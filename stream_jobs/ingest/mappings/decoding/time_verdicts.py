@@ -1,6 +1,6 @@
 """Remember what is known about the time that each device sends in a field. No I/O.
 
-`clock_judge.py` reaches the verdicts, `owner_file.py` stores them, and `standby/shared_owners.py` passes them to other
+`field_judge.py` reaches the verdicts, `owner_file.py` stores them, and `standby/shared_owners.py` passes them to other
 hosts.
 
 Guarantees: a verdict holds only from its own receipt on, so a message that is decoded again gets the same times.
