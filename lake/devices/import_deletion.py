@@ -4,7 +4,8 @@ The rows are found by their tag in `readings`, `readings_text` and `dead_letters
 (device, epoch, seq, row), also from the tables of steps that have kept these columns. Minutes, hours and the other
 derived tables follow, as after any deletion.
 
-Guarantees: each `delete` is one transaction. Rows without the tag are never deleted from the built-in tables.
+Guarantees: each `delete` is one transaction, and removes no row without the tag from the built-in tables. Mappings'
+superseded rows, which have no tag, go through `delete_by_origin()`.
 
 Limits: the rows in the ranges of one call are held in memory.
 """
@@ -26,7 +27,7 @@ from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.imported_rows import RowKey, RowRange, SeriesKey, Sessions, build_row_keys, format_import_mark
 from edgewater.protocol.streams import DEAD_LETTERS, IMPORTED, MINUTES, READINGS, READINGS_TEXT
 from edgewater.protocol.time_units import us_to_datetime
-from lake.commits import open_commits
+from lake.commits import Commits, open_commits
 from lake.derived.hours_definition import find_expired_hours_end
 from lake.derived.plan import HOUR_US
 from lake.devices.completeness import DEFAULT_JOB
@@ -106,7 +107,7 @@ class LakeImportedRows(LakeLiveReadings):
         started_s = time.monotonic()
         while True:
             commit_pending_rows(self._lake)
-            jobs = {entry.job: entry.job_name for entry in self._list_steps(self._lake.snapshot(held=False))}
+            jobs = {entry.job: entry.job_name for entry in _list_steps(self._lake.snapshot(held=False))}
             lagging = sorted(name for job, name in jobs.items() if not self._has_batches(job, sessions))
             waited_s = time.monotonic() - started_s
 
@@ -133,18 +134,9 @@ class LakeImportedRows(LakeLiveReadings):
                 }
         return not missing
 
-    @staticmethod
-    def _list_steps(snapshot: InternalSnapshot) -> list[CatalogEntry]:
-        """Return the tables that stateless steps of users' jobs compute from readings."""
-        return [
-            entry
-            for entry in snapshot.catalog
-            if entry.kind == "batch" and entry.name not in BUILTIN_TABLES and any(map(entry.reads_table, _STREAMS))
-        ]
-
     def list_unreachable_tables(self) -> list[str]:
         snapshot = self._lake.snapshot(held=False)
-        steps = {entry.name for entry in self._list_steps(snapshot)} & {*snapshot.tables}
+        steps = {entry.name for entry in _list_steps(snapshot)} & {*snapshot.tables}
         unreachable = {table for table in steps if not _has_origin(snapshot, table)}
         finals = {entry.name for entry in snapshot.catalog if entry.kind == "final"} & {*snapshot.tables}
         return sorted(unreachable | finals)
@@ -152,34 +144,67 @@ class LakeImportedRows(LakeLiveReadings):
     def delete(self, ranges: Mapping[RowRange, Counter[RowKey]]) -> None:
         commit_pending_rows(self._lake)
         snapshot = self._lake.snapshot(held=False)
-        steps = {entry.name for entry in self._list_steps(snapshot)} & {*snapshot.tables}
-
         corrections = read_records(snapshot, (item.device for item in ranges))
+
         work: dict[str, list[RowPredicate]] = {}
         for table in sorted({item.table for item in ranges} & {*snapshot.tables}):
             selected = {item: kept for item, kept in ranges.items() if item.table == table}
             rows = _drop_kept_rows(_read_rows(snapshot, table, [*selected]), selected, corrections)
-            if not rows.num_rows:
-                continue
+            if rows.num_rows:
+                _add_conditions(work, snapshot, table, rows, _build_bounds([*selected]))
+        _commit_deletion(self._lake, snapshot, work)
 
-            runs = _encode_runs(rows)
-            row = _DEAD_LETTER_ROW if table == DEAD_LETTERS else '"row"'
-            work.setdefault(table, []).append(_match_runs(snapshot, table, _build_bounds([*selected]), row, runs))
-            if table == DEAD_LETTERS:
-                continue  # No step has read a row that was rejected.
 
-            devices = _build_device_bounds([*selected])
-            for step in steps:
-                if _has_origin(snapshot, step):
-                    work.setdefault(step, []).append(_match_runs(snapshot, step, devices, '"row"', runs))
+def delete_by_origin(lake: Commits, snapshot: InternalSnapshot, origins: Mapping[str, pa.Table]) -> None:
+    """Delete committed rows of `readings` and `readings_text`, and what steps have made of them, in one transaction.
 
-            if DEAD_LETTERS in snapshot.tables and (failed := _find_failed_batches(snapshot, table, devices, rows)):
-                # Replaying a batch at which a step has failed would bring its deleted rows back.
-                letters = f"{devices[0]} AND job IS NOT NULL", devices[1]
-                work.setdefault(DEAD_LETTERS, []).append(_match_runs(snapshot, DEAD_LETTERS, letters, "0", failed))
+    For each table, `origins` has the columns device, epoch, seq and number, by which it is sorted, and time_us.
+    """
+    work: dict[str, list[RowPredicate]] = {}
+    for table, rows in origins.items():
+        where, parameters = _build_device_bounds(_get_device_range(rows))
+        first_us, last_us = pc.min_max(rows["time_us"]).as_py().values()
+        _add_conditions(work, snapshot, table, rows, (f"{where} AND {_match_times(first_us, last_us)}", parameters))
+    _commit_deletion(lake, snapshot, work)
 
-        edits = {table: TableEdits(conditions) for table, conditions in work.items()}
-        commit(self._lake, snapshot, edits, TIMEOUT_S, again=True)
+
+def _add_conditions(
+    work: dict[str, list[RowPredicate]],
+    snapshot: InternalSnapshot,
+    table: str,
+    rows: pa.Table,
+    bounds: tuple[str, list[object]],
+) -> None:
+    """Add the conditions for sorted `rows` of a table, which are within `bounds`, and for steps' results of them."""
+    runs = _encode_runs(rows)
+    row = _DEAD_LETTER_ROW if table == DEAD_LETTERS else '"row"'
+    work.setdefault(table, []).append(_match_runs(snapshot, table, bounds, row, runs))
+    if table == DEAD_LETTERS:
+        return  # No step has read a row that was rejected.
+
+    devices = _build_device_bounds(_get_device_range(rows))
+    for step in {entry.name for entry in _list_steps(snapshot)} & {*snapshot.tables}:
+        if _has_origin(snapshot, step):
+            work.setdefault(step, []).append(_match_runs(snapshot, step, devices, '"row"', runs))
+
+    if DEAD_LETTERS in snapshot.tables and (failed := _find_failed_batches(snapshot, table, devices, rows)):
+        # Replaying a batch at which a step has failed would bring its deleted rows back.
+        letters = f"{devices[0]} AND job IS NOT NULL", devices[1]
+        work.setdefault(DEAD_LETTERS, []).append(_match_runs(snapshot, DEAD_LETTERS, letters, "0", failed))
+
+
+def _commit_deletion(lake: Commits, snapshot: InternalSnapshot, work: Mapping[str, list[RowPredicate]]) -> None:
+    edits = {table: TableEdits(conditions) for table, conditions in work.items()}
+    commit(lake, snapshot, edits, TIMEOUT_S, again=True)
+
+
+def _list_steps(snapshot: InternalSnapshot) -> list[CatalogEntry]:
+    """Return the tables that stateless steps of users' jobs compute from readings."""
+    return [
+        entry
+        for entry in snapshot.catalog
+        if entry.kind == "batch" and entry.name not in BUILTIN_TABLES and any(map(entry.reads_table, _STREAMS))
+    ]
 
 
 def _clip_to_expired(ranges: Sequence[RowRange], width_us: int, end_us: int) -> list[RowRange]:
@@ -215,20 +240,26 @@ def _encode_ranges(ranges: Sequence[RowRange]) -> str:
     return json.dumps([{"g": item.tag, "d": item.device, "a": item.first, "b": item.last} for item in ranges])
 
 
-def _build_device_bounds(ranges: Sequence[RowRange]) -> tuple[str, list[object]]:
-    devices = [item.device for item in ranges]
+def _get_device_range(sorted_rows: pa.Table) -> list[str]:
+    return [sorted_rows["device"][0].as_py(), sorted_rows["device"][-1].as_py()]
+
+
+def _build_device_bounds(devices: Sequence[str]) -> tuple[str, list[object]]:
     return "device BETWEEN ? AND ?", [min(devices), max(devices)]
+
+
+def _match_times(first_us: int, last_us: int) -> str:
+    return f"ts BETWEEN make_timestamptz({first_us}) AND make_timestamptz({last_us})"
 
 
 def _build_bounds(ranges: Sequence[RowRange]) -> tuple[str, list[object]]:
     """Return a condition that covers the ranges of one table and by which files can be pruned, with its parameters."""
-    where, parameters = _build_device_bounds(ranges)
+    where, parameters = _build_device_bounds([item.device for item in ranges])
     if ranges[0].table == DEAD_LETTERS:
         return f"{where} AND job IS NULL", parameters
     first_us = min(item.first for item in ranges)
     last_us = max(item.last for item in ranges)
-    times = f"ts BETWEEN make_timestamptz({first_us}) AND make_timestamptz({last_us})"
-    return f"{where} AND {times} AND function = '{IMPORTED}'", parameters
+    return f"{where} AND {_match_times(first_us, last_us)} AND function = '{IMPORTED}'", parameters
 
 
 def _read_rows(snapshot: InternalSnapshot, table: str, ranges: Sequence[RowRange]) -> pa.Table:

@@ -1,6 +1,7 @@
 """Connect a worker's maintenance thread to its lake, its log and its slots."""
 
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edgewater.system.clock import SystemClock
@@ -42,8 +43,11 @@ def create_maintenance_thread(
     """Return a thread that has not been started."""
 
     def create_maintenance() -> Maintenance:
-        from lake.maintenance.scheduler import Maintenance  # Loading it must not delay the worker's start.
+        # Loading these must not delay the worker's start.
+        from lake.maintenance.scheduler import Maintenance
+        from stream_jobs.hosting.superseded_rows import SupersededRowDeleter
 
+        deleter = SupersededRowDeleter(commits, Path(settings.run_dir)) if settings.run_dir else None
         return Maintenance(
             commits,
             retention_s,
@@ -52,6 +56,7 @@ def create_maintenance_thread(
             stores_minutes=True,
             has_valid_ages=project.has_first_retention,
             get_slots=get_slots,
+            delete_superseded=(lambda: None) if deleter is None else deleter.step,
         )
 
     return MaintenanceThread(

@@ -38,7 +38,7 @@ from .point_file import PointFile
 from .query_values import is_query_ignored, merge_query_values, reads_query_values
 from .relay import ConnectionRelay
 from .retries import RetryMemory
-from .rewrites import decode_changes
+from .rewrites import Rewrites
 from .writes import Write, WriteQueue
 
 _log = logging.getLogger(__name__)
@@ -89,6 +89,7 @@ class HttpSource(MappingSource):
 
         self._retries = defaultdict[str, RetryMemory](lambda: RetryMemory(clock))
         self._point_file = PointFile(context) if settings.run_dir else None
+        self._rewrites = Rewrites(context)
         self._decoded = defaultdict[str, DecodedWrites](lambda: DecodedWrites(log_writer.wake))
         self._remaining_lines: dict[Write, Iterator[NumberedLine]] = {}
         self._has_drained = False
@@ -327,7 +328,7 @@ class HttpSource(MappingSource):
             self._skip_lines(handler, write, repeated_lines)
         if overwritten and not handler.mapping.rules[0].columns:
             self._await_earlier_writes(write)
-            self._store_lines(handler, write, decode_changes(handler, write, new_lines, overwritten))
+            self._store_lines(handler, write, self._rewrites.decode_changes(handler, write, new_lines, overwritten))
         elif new_lines:
             decoded = handler.decoder.lines.decode_lines(write.topic, new_lines, write.received_us, write.precision)
             self._store_lines(handler, write, decoded)
@@ -377,6 +378,7 @@ class HttpSource(MappingSource):
         return self._flushed_at_s + interval_s if is_flush_in_flight else -math.inf
 
     def on_flush(self, now_s: float) -> None:
+        self._rewrites.save()
         self._flushed += self._unflushed
         self._unflushed = []
         self._flushed_at_s = now_s
@@ -415,6 +417,7 @@ class HttpSource(MappingSource):
 
     def close(self) -> None:
         self.server.stop()
+        self._rewrites.close()
         self.is_closed = True
         if self._point_file is None or not self._has_drained:
             return
