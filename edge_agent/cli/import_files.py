@@ -272,6 +272,7 @@ class _FileCommand:
                 options=options,
                 project_zone=read_project_timezone(self.arguments.config) or "UTC",
                 again=again,
+                replace=self.arguments.replace,
                 open_source=functools.partial(open_file_source, self.arguments, path),
             )
             result = plan(request)

@@ -25,7 +25,7 @@ from edgewater.file_formats.reading.encodings import DEFAULT_ENCODING
 from edgewater.file_formats.reading.row_source import build_source_plan
 
 from .fingerprint import compute_fingerprints
-from .import_store import ImportRecord, ImportStore
+from .import_store import ImportEntry, ImportRecord, ImportStore
 from .stored_encoding import adopt_encoding, find_stored_encoding
 
 
@@ -40,6 +40,8 @@ class ImportRequest(msgspec.Struct, frozen=True, kw_only=True):
     options: FileOptions = FileOptions()
     project_zone: str = "UTC"
     again: bool = False
+    replace: bool = False
+    """Whether a file is read again if `--only-new` has kept some of its readings out."""
     open_source: Callable[[FileOptions], FileSource | None] | None = None
     """Returns what reads the file, or None for a table. It gets the file's encoding, which may be an earlier one."""
 
@@ -233,7 +235,7 @@ class _FileHistory:
     def _resume(self, file_id: int, previous: ImportRecord) -> PlannedImport:
         entry = self._store.read_import(previous.import_id)
         is_longest = entry.file_id == file_id
-        has_gaps = is_longest and (entry.has_gaps or self._has_lost_live_rows(entry.id))
+        has_gaps = is_longest and self._has_gaps(entry)
         if previous.finished and previous.extent == self._whole_file.extent and not has_gaps:
             return PlannedImport(previous)
         grown = self._extend(previous)
@@ -244,6 +246,16 @@ class _FileHistory:
             return PlannedImport(grown)
         # The import has lost rows, or has gone on with other rows than this file. Only a comparison tells what is new.
         return self._restart(file_id, previous)
+
+    def _has_gaps(self, entry: ImportEntry) -> bool:
+        if entry.has_gaps or self._has_lost_live_rows(entry.id):
+            return True
+        if not (self._request.replace and entry.identical):
+            return False
+
+        # A file that has been replaced since would bring its old values back.
+        preferred = self._store.list_displacing(entry.id)
+        return bool(preferred) and not any(_may_have_replaced(other, entry) for other in preferred)
 
     def _restart(self, file_id: int, previous: ImportRecord) -> PlannedImport:
         position = previous.start or FilePosition()
@@ -262,6 +274,11 @@ class _FileHistory:
     def _extend(self, previous: ImportRecord) -> ImportRecord:
         extent, digest = self._whole_file
         return msgspec.structs.replace(previous, path=self._path, extent=extent, digest=digest, finished=False)
+
+
+def _may_have_replaced(other: ImportEntry, entry: ImportEntry) -> bool:
+    """Return False if `other` has only kept readings of `entry` out. A file that has grown keeps its id."""
+    return other.replaced > 0 and (other.id > entry.id or other.at_us > entry.at_us)
 
 
 def _adopt_first_hour(previous: ImportRecord) -> ImportRecord:

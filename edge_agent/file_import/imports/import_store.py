@@ -295,6 +295,11 @@ class ImportStore:
         )
         return [*map(_to_entry, self.execute(sql, (import_id,)))]
 
+    def list_displacing(self, import_id: int) -> list[ImportEntry]:
+        """Return the imports that have replaced values of this one or kept them out."""
+        sql = "SELECT imports.* FROM imports JOIN replacements ON import_id = id WHERE holder = ?"
+        return [*map(_to_entry, self.execute(sql, (import_id,)))]
+
     def retire_import(self, import_id: int, state: str) -> None:
         """Set an import's state and forget its file. The files whose rows it has replaced will be read again."""
         self.execute("UPDATE imports SET state = ? WHERE id = ?", (state, import_id))

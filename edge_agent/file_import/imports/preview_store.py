@@ -13,7 +13,7 @@ from .import_store import ImportStore
 
 _log = logging.getLogger("edgewater.import")
 
-_COPIED_ROWS = dict.fromkeys(("devices", "files", "imports", "deletions", "waiting"), "1") | {
+_COPIED_ROWS = dict.fromkeys(("devices", "files", "imports", "replacements", "deletions", "waiting"), "1") | {
     "blocks": "role = 'queued'"
 }
 """The condition for each table's rows that planning and `is_unfinished()` need."""

@@ -105,6 +105,7 @@ class ImportHarness:
                 options=FileOptions(**options),
                 project_zone=project_zone,
                 again=overlap == "again" and not importer.had_backlog,
+                replace=overlap == "replace",
                 open_source=lambda _: source,
             )
             planned = importer.plan(request)

@@ -64,6 +64,39 @@ def test_grown_file_goes_on_without_a_question(harness, end):
     assert (levels(harness), len(harness.list_imports())) == ([*MERGED, (15, 15)], 2)
 
 
+@pytest.mark.parametrize("appended", [{}, {15: 15}])
+def test_replace_stores_the_readings_that_were_kept_out(harness, appended):
+    run(harness, write(harness, "b.csv", LATER), "only-new")
+    run(harness, path := write(harness, "b.csv", LATER | appended), "replace")
+    expected = sorted((EARLIER | LATER | appended).items())
+    assert levels(harness) == expected
+
+    for file in (harness.directory / "a.csv", path):
+        assert run(harness, file, "replace").readings == 0
+    assert levels(harness) == expected
+
+
+def test_replace_stores_the_appended_readings_that_a_later_import_kept_out(harness):
+    run(harness, write(harness, "b.csv", {10: 0}))
+    run(harness, path := write(harness, "a.csv", EARLIER | {10: 10}), "only-new")
+    run(harness, path, "replace")
+    assert levels(harness) == [*EARLIER.items(), (10, 10)]
+
+
+def test_file_that_a_later_import_has_replaced_stays_imported(harness):
+    run(harness, path := write(harness, "b.csv", LATER), "only-new")
+    run(harness, write(harness, "c.csv", {12: 120}), "replace")
+    assert run(harness, path, "replace").readings == 0
+    assert (12, 120) in levels(harness)
+
+
+def test_file_that_a_grown_file_has_replaced_stays_imported(harness):
+    run(harness, path := write(harness, "b.csv", {9: 9, 10: 0}))
+    run(harness, write(harness, "a.csv", EARLIER | {10: 10}), "replace")
+    assert run(harness, path, "replace").readings == 0
+    assert levels(harness) == [*EARLIER.items(), (10, 10)]
+
+
 @pytest.mark.parametrize(
     "point", ["import.compare.before_commit", "import.compare.after_commit", "import.accept.after"]
 )
