@@ -57,6 +57,7 @@ class AutoReloader:
         self._check_numbers = itertools.count()
         self._next_poll_s = 0.0
         self._kept_versions: dict[Program, Version | None] | None = None
+        self._kept_data_files: dict[Program, list[Path] | None] = {}
         self._keep_at_s = 0.0
         self._keep_error = ""
 
@@ -86,11 +87,12 @@ class AutoReloader:
         for watcher in self._watchers:
             for program in watcher.good.programs:
                 versions.setdefault(program, None)  # The list that has dropped this file is still on trial.
-        if versions == self._kept_versions:
+        data_files = {watcher.file.program: watcher.find_data_files_to_keep() for watcher in self._watchers}
+        if versions == self._kept_versions and data_files == self._kept_data_files:
             return
 
         try:
-            kept.replace(versions)
+            kept.replace(versions, data_files)
         except OSError as error:
             text = f"the last good versions cannot be stored for the next start (will retry): {error.strerror}"
             if text != self._keep_error:
@@ -101,6 +103,7 @@ class AutoReloader:
         else:
             self._keep_error = ""
             self._kept_versions = versions
+            self._kept_data_files = data_files
 
     @property
     def stand_ins(self) -> set[str]:
@@ -184,6 +187,7 @@ class _FileWatcher:
         """The saved version with which `up` could not start, and the reason."""
         self._has_services = True
         self._version_to_keep: Version | None = None
+        self._data_files_to_keep: list[Path] | None = None
         self._recheck_at_s = math.inf
         self._rechecks = 0
 
@@ -222,6 +226,14 @@ class _FileWatcher:
         if is_due and (self.good.is_switched_off or self.file.has_loaded(self.good)):
             self._version_to_keep = self.file.select_applied(self.good)
         return self._version_to_keep
+
+    def find_data_files_to_keep(self) -> list[Path] | None:
+        """Return the data files of the last good version, or None if it has not loaded yet."""
+        listed = None if self.is_on_trial else self.file.list_data_files()
+        # A job that has failed lists only the files that it got to.
+        if listed is not None and listed != self._data_files_to_keep and self.file.has_loaded(self.good):
+            self._data_files_to_keep = listed
+        return self._data_files_to_keep
 
     @property
     def warning(self) -> str:

@@ -7,7 +7,7 @@ that is damaged or has a newer format counts as missing. See docs/internals/last
 import hashlib
 import logging
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -44,6 +44,8 @@ class _Entry(msgspec.Struct, frozen=True):
     path: bytes
     files: dict[bytes, bytes | None]
     modules: dict[bytes, _Modules]
+    data_files: tuple[bytes, ...] | None = None
+    """The absolute paths of the files that a job has loaded, or None if they are not known."""
 
 
 class KeptVersions:
@@ -65,13 +67,31 @@ class KeptVersions:
             versions[Program(entry.kind, path)] = _decode_version(entry, path.parent)
         return versions
 
-    def replace(self, versions: Mapping[Program, Version | None]) -> None:
-        """Keep only these files. For None, the version that is already kept stays. Raise OSError on failure."""
+    def get_data_files(self, program: Program) -> list[Path] | None:
+        """Return the data files that a job had when it last loaded, or None if they are not known."""
+        entry = self._find(program)
+        if entry is None or entry.data_files is None:
+            return None
+        return [Path(os.fsdecode(path)) for path in entry.data_files]
+
+    def replace(
+        self,
+        versions: Mapping[Program, Version | None],
+        data_files: Mapping[Program, Sequence[Path] | None] | None = None,
+    ) -> None:
+        """Keep only these files. For None, the version or list that is already kept stays. Raise OSError on failure."""
         entries = []
         for program, version in versions.items():
             entry = self._find(program) if version is None else _encode_version(program, version)
-            if entry is not None:
-                entries.append(entry)
+            if entry is None:
+                continue
+
+            paths = (data_files or {}).get(program)
+            if paths is None:
+                paths = self.get_data_files(program)
+            if paths is not None:
+                entry = msgspec.structs.replace(entry, data_files=tuple(map(os.fsencode, paths)))
+            entries.append(entry)
         self._write(entries)
 
     def forget_settings(self) -> None:

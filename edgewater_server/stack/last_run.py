@@ -2,6 +2,7 @@
 
 Running less is often intended, so it is only a warning, which lasts for one run. A missing lake is refused.
 The record is in `run/`, which no backup has, so a restored folder starts with the lake that it was given.
+`restore` writes one that marks the folder as a working site's, until `up` has run there.
 """
 
 import contextlib
@@ -36,6 +37,7 @@ class _Record(msgspec.Struct, frozen=True):
 
     lake: str = ""
     parts: tuple[str, ...] = ()
+    is_restored: bool = False
 
 
 def list_parts(services: Collection[str], function_files: Iterable[Path] = ()) -> tuple[str, ...]:
@@ -72,6 +74,11 @@ class LastRun:
             return lake
         return str((self._directory / lake).absolute())
 
+    @property
+    def has_worked(self) -> bool:
+        """Whether the site has run before, in this folder or in the one that it was restored from."""
+        return bool(self._previous.lake) or self._previous.is_restored
+
     def list_kinds(self, file: Path) -> set[str]:
         """Return whether that run had a "function" or a "job" file of this name, or both."""
         parts_by_kind = {"function": list_parts((), [file]), "job": list_parts(name_job_workers((file,)))}
@@ -91,7 +98,12 @@ class LastRun:
     def keep(self, moved_lake: str = "") -> None:
         """Keep the previous run for the next start, with the new place of its lake if that has moved."""
         lake = _normalize(moved_lake, self._directory) if moved_lake else self._previous.lake
-        self._save(_Record(lake, self._previous.parts))
+        self._save(msgspec.structs.replace(self._previous, lake=lake))
+
+    def mark_restored(self, moved_lake: str = "") -> None:
+        """Record that the folder comes from a backup, with the place of its lake if that is elsewhere."""
+        self._previous = _Record(is_restored=True)
+        self.keep(moved_lake)
 
     def update(self, lake: str, parts: tuple[str, ...]) -> None:
         """Record what runs now, and update `notices`. A part that the user removes while `up` runs is not missed."""

@@ -46,7 +46,7 @@ _DATA_LOCATIONS = (("worker", "lake"), ("log", "dir"), ("kafka_client", "bootstr
 def run_unattended(options: UpOptions) -> int:
     """Run `up` with the options of its command line, and return the exit status."""
     kept = KeptVersions(options.directory)
-    plan = BootPlan(is_unattended=True, tolerates_failures=bool(LastRun(options.directory).lake))
+    plan = BootPlan(is_unattended=True, tolerates_failures=LastRun(options.directory).has_worked)
     path = options.config or _find_project_settings(options.directory, kept)
     if path is None or (options.config and not os.path.exists(path)):
         return UpCommand(apply_project(options), plan=plan).run()

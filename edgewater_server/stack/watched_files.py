@@ -21,7 +21,7 @@ from edgewater.status.base import Status
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.file_versions import FileVersion, file_version
 from edgewater.system.processes.own_command import edgewater_command
-from edgewater.system.shared_files.data_file_lists import read_data_file_list, write_data_file_list
+from edgewater.system.shared_files.data_file_lists import has_data_file_list, read_data_file_list, remove_data_file_list
 from edgewater.system.shared_files.last_good_files import SWITCHED_OFF, copy_path, modules_path, version_of
 from edgewater.system.shared_files.module_copies import encode_copies
 from edgewater.text.editor_encodings import decode_edited_file
@@ -199,6 +199,10 @@ class WatchedFile(ABC):
         """Return the data files, such as models, that have changed since a service loaded them with this file."""
         return {}
 
+    def list_data_files(self) -> list[Path] | None:
+        """Return the data files that a service has loaded with the stored version, or None if none has told yet."""
+        return None
+
     @abstractmethod
     def check_command(self) -> Sequence[str]:
         """Return a command that exits with status 0 if the file loads."""
@@ -255,6 +259,10 @@ class JobFile(WatchedFile):
                     changed[path] = current
         return changed
 
+    def list_data_files(self) -> list[Path] | None:
+        folder = self._supervisor.copies_dir / self.services[0]
+        return sorted(read_data_file_list(folder, self.path)) if has_data_file_list(folder, self.path) else None
+
     def get_notice(self) -> str:
         if self.is_switched_off:
             return super().get_notice()
@@ -273,7 +281,7 @@ class JobFile(WatchedFile):
         super().store(self.select_applied(version))
         for service in self.services:
             # The worker is about to start, and then lists the files that it loads.
-            write_data_file_list(self._supervisor.copies_dir / service, self.path, {})
+            remove_data_file_list(self._supervisor.copies_dir / service, self.path)
 
     def check_command(self) -> Sequence[str]:
         return self.program.check_command

@@ -60,7 +60,7 @@ class JobFiles:
     def observe_loading(self) -> Iterator[None]:
         """Wrap the execution of the job file."""
         for module, source in self._sources.items():
-            for path in _find_named_models(source, module.parent):
+            for path in find_named_models(source, module.parent):
                 self._add_data_file(path)
 
         if not _observed:
@@ -137,7 +137,7 @@ def _is_installed(path: Path) -> bool:
     return is_in_library or any(path.is_relative_to(folder) for folder in _SYSTEM_FOLDERS)
 
 
-def _find_named_models(source: bytes, folder: Path) -> Iterator[Path]:
+def find_named_models(source: bytes, folder: Path) -> Iterator[Path]:
     """Yield the models that strings in `source` name: in `folder`, the current folder, or one that a string names."""
     strings = _list_short_strings(source)
     names = [text for text in strings if _MODEL_NAME.search(text)]

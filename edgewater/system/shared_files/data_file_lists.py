@@ -31,5 +31,15 @@ def read_data_file_list(folder: Path, script: Path) -> dict[Path, FileVersion]:
     return {Path(name): None if version is None else tuple(version) for name, version in listed.items()}
 
 
+def has_data_file_list(folder: Path, script: Path) -> bool:
+    """Return True if `script` has finished or failed loading since its list was removed."""
+    return _locate_list(folder, script).exists()
+
+
+def remove_data_file_list(folder: Path, script: Path) -> None:
+    """Forget the files that `script` has loaded. Raise OSError if the list cannot be removed."""
+    _locate_list(folder, script).unlink(missing_ok=True)
+
+
 def _locate_list(folder: Path, script: Path) -> Path:
     return copy_path(folder, Path(f"{script}:data"))

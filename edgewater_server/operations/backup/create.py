@@ -130,7 +130,7 @@ def _write_backup(
     with open_replacement(partial / IGNORE_FILE, Sync.FILE) as file:
         file.write(IGNORE_EVERYTHING)
     _copy_own_files(stack.directory, partial)
-    settings = copy_project(directory, partial, warn)
+    settings = copy_project(directory, partial, warn, None if earlier is None else earlier.folder.parent)
     transaction, copied = _copy_tables_and_log(stack, partial, earlier, warn)
     folders, files = list_contents(partial, {f"lake/{path}": checksum for path, checksum in copied.checksums.items()})
     for path in folders:

@@ -2,7 +2,8 @@
 
 A backup has the versions that last worked (`kept_versions.py`) as plain files. The secrets that the settings refer to
 are not among them. The files may still contain passwords, so only their owner can read them, also after a restore.
-The mappings' decoders are taken as they are saved, because that is the version in use.
+The mappings' decoders are taken as they are saved, because that is the version in use. So are the data files
+(`data_files.py`).
 
 Guarantees: a restore replaces no file, and writes only inside the project's folder. Each file appears complete, and the
 settings come last, so the next restore finishes what an interrupted one has begun.
@@ -26,24 +27,32 @@ from edgewater.settings.project import (
 )
 from edgewater.settings.secret_references import SECRET_PREFIXES, resolve_secret
 from edgewater.system.files.atomic_files import Sync, open_replacement
+from edgewater.system.files.durable_copies import PIECE_BYTES, compute_checksum
 from edgewater.system.files.durable_folders import make_folder
 from edgewater.system.shared_files.last_good_files import SWITCHED_OFF
 from edgewater_server.stack.kept_versions import SETTINGS, KeptVersions
 from edgewater_server.stack.settings_file import read_settings
 from edgewater_server.stack.watched_files import Program, Version, parse_tables, read_file, read_program
-from edgewater_server.stack_files.manifest import Manifest
+from edgewater_server.stack_files.manifest import FileEntry, Manifest
 from stream_jobs.ingest.mappings.definition.mapping_files import list_decoder_files
+
+from .data_files import DataFileCopier, list_data_files, make_private
 
 PROJECT_FOLDER = "edgewater-project"
 """The folder of a backup that has the project's files."""
 OUTSIDE_FOLDER = "edgewater-outside-project"
 """The folder of a backup that has the files from outside the project's folder, under their absolute paths."""
 _PRIVATE = 0o600
+_NAMES_SHOWN = 30
 
 
-def copy_project(directory: Path, backup: Path, warn: Callable[[str], None]) -> str:
-    """Write the files of the stack in `directory` into `backup`. Return the settings' path in the project, or ""."""
-    versions = _collect_versions(directory, warn)
+def copy_project(directory: Path, backup: Path, warn: Callable[[str], None], previous: Path | None = None) -> str:
+    """Write the files of the stack in `directory` into `backup`. Return the settings' path in the project, or "".
+
+    Unchanged data files are linked to those of the backup `previous`.
+    """
+    kept = KeptVersions(directory)
+    versions = _collect_versions(directory, kept, warn)
     if not versions:
         return ""
 
@@ -62,12 +71,32 @@ def copy_project(directory: Path, backup: Path, warn: Callable[[str], None]) -> 
         copy.parent.mkdir(parents=True, exist_ok=True)
         with open_replacement(copy, Sync.FILE, mode=_PRIVATE) as file:
             file.write(content)
+
+    left_out = {Path(os.path.realpath(path)) for path in (directory, *_list_secret_files(versions))}
+    earlier = None if previous is None else previous / PROJECT_FOLDER
+    DataFileCopier(root, backup / PROJECT_FOLDER, earlier, left_out, warn).copy(list_data_files(versions, kept, warn))
     return str(settings.relative_to(root)) if settings else ""
 
 
-def _collect_versions(directory: Path, warn: Callable[[str], None]) -> dict[Program, Version]:
+def _list_secret_files(versions: Mapping[Program, Version]) -> Iterator[Path]:
+    """Yield each place where a `file:` secret of the kept or the saved settings may be. A job may read it too."""
+    for program, version in versions.items():
+        if program.kind != SETTINGS:
+            continue
+        contents = [version.files[program.path]]
+        with contextlib.suppress(StopError):  # `copy_project` has warned that the file differs.
+            contents.append(read_file(program.path))
+
+        for reference in _find_references([parse_tables(program.path, content) for content in contents]):
+            kind, _, location = reference.partition(":")
+            if kind == "file" and location:
+                file = Path(os.path.expanduser(location))
+                yield from filter(os.path.isfile, (file, program.path.parent / file))
+
+
+def _collect_versions(directory: Path, kept: KeptVersions, warn: Callable[[str], None]) -> dict[Program, Version]:
     """Return the last good versions. A file that has none yet, as after a restore, is taken as it is saved."""
-    versions = KeptVersions(directory).list_versions()
+    versions = kept.list_versions()
 
     def add_saved(program: Program, read: Callable[[Path], Version]) -> None:
         try:
@@ -144,12 +173,14 @@ def restore_project(backup: Path, manifest: Manifest, directory: Path, report: C
     else:
         written = []
         for name in sorted(names, key=lambda name: (name == manifest.settings, name)):
-            if reason := _restore_file(copies / name, manifest.files[prefix + name].sha256, folder, name):
+            if reason := _restore_file(copies / name, manifest.files[prefix + name], folder, name):
                 report(f"{folder / name} {reason}; the backup's version is {copies / name}")
             else:
                 written.append(name)
         if written:
-            report(f"restored the project's files into {os.path.abspath(folder)}: {', '.join(written)}")
+            more = f" and {len(written) - _NAMES_SHOWN} more" if len(written) > _NAMES_SHOWN else ""
+            shown = ", ".join(written[:_NAMES_SHOWN])
+            report(f"restored the project's files into {os.path.abspath(folder)}: {shown}{more}")
         settings = _find_own_settings(folder, manifest)
 
     for path in manifest.files:
@@ -175,7 +206,7 @@ def _find_own_settings(folder: Path, manifest: Manifest) -> Path | None:
     return next((path for path in candidates if os.path.lexists(path)), None)
 
 
-def _restore_file(source: Path, sha256: str, folder: Path, name: str) -> str:
+def _restore_file(source: Path, entry: FileEntry, folder: Path, name: str) -> str:
     """Create the file `name` in `folder`. Return why it does not have the backup's content, or ""."""
     target = folder / name
     if not Path(os.path.realpath(target.parent)).is_relative_to(os.path.realpath(folder)):
@@ -186,23 +217,36 @@ def _restore_file(source: Path, sha256: str, folder: Path, name: str) -> str:
             raise StopError(f"{target} was created during the restore; run the restore again")
 
     try:
-        content = source.read_bytes()
-        if hashlib.sha256(content).hexdigest() != sha256:
-            raise StopError(f"{source} changed while it was restored; check the disks, and run the restore again")
         if os.path.lexists(target):
-            return "exists, and is left as it is" if _has_other_content(target, content) else ""
+            return "" if _matches(target, entry) else "exists, and is left as it is"
 
         make_folder(target.parent)
         temporary = target.with_name(f".{target.name}.restoring")
-        with open_replacement(
-            target, Sync.FILE_AND_FOLDER, mode=_PRIVATE, temporary=temporary, before_rename=refuse_existing
-        ) as file:
-            file.write(content)
+        mode = make_private(entry.mode)
+        digest = hashlib.sha256()
+        with (
+            source.open("rb") as original,
+            open_replacement(
+                target, Sync.FILE_AND_FOLDER, mode=mode, temporary=temporary, before_rename=refuse_existing
+            ) as file,
+        ):
+            while piece := original.read(PIECE_BYTES):
+                digest.update(piece)
+                file.write(piece)
+            if digest.hexdigest() != entry.sha256:
+                raise StopError(f"{source} changed while it was restored; check the disks, and run the restore again")
     except OSError as error:
         if error.errno in (errno.EROFS, errno.EACCES):
             return f"is not restored: {error.strerror}"  # A container's project is often mounted read-only.
         raise StopError(f"{target} was not restored: {error}; fix that and run the restore again") from error
     return ""
+
+
+def _matches(path: Path, entry: FileEntry) -> bool:
+    try:
+        return path.is_file() and compute_checksum(path) == entry.checksum
+    except OSError:
+        return False
 
 
 def _list_missing_secrets(settings: Path) -> list[str]:

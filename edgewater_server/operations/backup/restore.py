@@ -94,8 +94,7 @@ def restore(
                 claim_generation(staging)
             if storage is not None:
                 upload_lake(backup, manifest.files, storage)
-            if lake or surviving_lake:
-                LastRun(staging).keep(moved_lake=lake or surviving_lake)
+            LastRun(staging).mark_restored(moved_lake=lake or surviving_lake)
             if surviving_lake:
                 drop_stored_messages(staging, surviving_lake, manifest.at, warn)
             else:

@@ -116,7 +116,9 @@ class FirstHost:
         if not exists:
             stack.supervisor.environment.pop(EXISTING_LAKE_VARIABLE, None)
         # A server that restarts must accept its sensors' messages even so. Its worker is refused, and says why.
-        if stack.configuration.external_log and not (exists and self._plan.tolerates_failures):
+        # A restored copy is always checked, because its original may still run.
+        is_restart = exists and self._plan.tolerates_failures and bool(self._last_run.lake)
+        if stack.configuration.external_log and not is_restart:
             check_other_workers(stack)
 
     def check_generation(self) -> None:

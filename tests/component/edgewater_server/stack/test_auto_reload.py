@@ -183,6 +183,32 @@ def test_function_that_was_switched_off_while_stopped_stays_off_when_its_file_br
     assert "saved_one.py declares no function that can run" in world.lines[0]
 
 
+def test_data_files_of_a_job_are_kept_until_it_has_loaded_others(world: World) -> None:
+    path = world.folder / "saved_job.py"
+    limits = world.folder / "limits.csv"
+    limits.write_text("80")
+    program = watched_files.Program("job", path)
+    world.become("job")
+
+    def run_up(first_line: str, *, is_ready: bool) -> list[Path] | None:
+        path.write_text(first_line + JOB.format("hot"))
+        files = AutoReloader(world.supervisor, world.lines.append)
+        files.watch(JobFile(path, world.supervisor, ["job"]))
+        world.monkeypatch.setattr(world.supervisor, "status", lambda *_: Status(ready=is_ready))
+        kept = KeptVersions(world.folder)
+        before = kept.get_data_files(program)
+        files.keep_good_versions(kept)
+        assert kept.get_data_files(program) == before
+
+        load_job(path)
+        files.keep_good_versions(kept)
+        return KeptVersions(world.folder).get_data_files(program)
+
+    assert run_up(f"open({str(limits)!r}).close()\n", is_ready=True) == [limits]
+    assert run_up("", is_ready=False) == [limits]
+    assert run_up("", is_ready=True) == []
+
+
 def test_deleted_files_are_still_loaded_and_restoring_one_restarts_nothing(world: World) -> None:
     function = world.watch("saved_one.py", FUNCTION.format(1) + "app = None\n", "agent")
     job = world.watch("saved_job.py", JOB.format("first"), "job")

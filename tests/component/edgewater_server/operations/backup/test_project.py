@@ -8,10 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from edgewater.errors import StopError
+from edgewater.errors import EdgewaterError, StopError
 from edgewater_server.stack.kept_versions import SETTINGS, KeptVersions
+from edgewater_server.stack.last_run import LastRun
 from edgewater_server.stack.settings_file import read_settings
-from edgewater_server.stack.watched_files import Program, read_program
+from edgewater_server.stack.unattended import run_unattended
+from edgewater_server.stack.up import UpCommand, UpOptions
+from edgewater_server.stack.watched_files import FILE_BYTES_MAX, Program, read_program
+from stream_jobs.ingest.mappings.owner_file import VERDICTS_SUFFIX
 from tests.support.data.backups import DATA, SUM, back_up, contents, flip_bit, make_stack, run_command, total
 
 FILES = {
@@ -81,6 +85,103 @@ def test_restore_writes_private_files_and_names_the_missing_secrets(run, monkeyp
     assert not any(b"the-token" in data or b"the-site" in data for data in filter(None, contents(backup).values()))
     assert "before `up`: env:HOOK_KEY, file:hook.token\n" in output
     assert sorted(os.listdir(DATA)) == [".gitignore", "ca", "lake", "run"]
+
+
+def keep_job(*data_files):
+    Path("scores.py").write_text("from edgewater import Job\njob = Job('scores')\nMODEL = 'model.onnx'\n")
+    job = Program("job", Path("scores.py"))
+    versions = KeptVersions(DATA).list_versions() | {job: read_program(job.path)}
+    KeptVersions(DATA).replace(versions, {job: [Path(os.path.abspath(name)) for name in data_files]})
+
+
+def test_data_files_and_includes_come_back_without_secrets_and_the_others_are_named(run, tmp_path):
+    header = "# /// script\n# [tool.edgewater]\n# include = ['gone.csv', '**']\n# ///\n"
+    Path("boiler.py").write_text(header + FILES["boiler.py"])
+    Path("lib/probe").write_text("#!/bin/sh")
+    Path("lib/probe").chmod(0o755)
+    Path(".limits").write_text("9" * (FILE_BYTES_MAX + 1))
+    Path("alias").symlink_to("hook.token")
+    (tmp_path / "shared.csv").write_text("shared")
+    keep("boiler.py", "jobs/daily.sql")
+    keep_job(".limits", "hook.token", "absent.pkl", "../shared.csv")
+    expected = {name: text for name, text in read_project().items() if text != "the-token"}
+    Path("pager.py").write_text("broken(")
+    back_up(run, folder=Path("backups"))
+
+    output = run("backup", "backups")
+    backup = Path(output.out.partition(": ")[0]).absolute()
+    os.mkdir("../new")
+    os.chdir("../new")
+    run("restore", backup)
+
+    assert read_project() == expected
+    assert sorted(os.listdir(backup / "edgewater-project")) == sorted(set(os.listdir()) - {DATA.name})
+    assert [Path(name).stat().st_mode & 0o777 for name in ("lib/probe", ".limits")] == [0o700, 0o600]
+    for name in ("gone.csv", "absent.pkl", str(tmp_path / "shared.csv")):
+        assert name in output.err
+    assert not (backup / "edgewater-outside-project").exists()
+
+
+def test_data_file_is_linked_unless_it_or_its_earlier_copy_has_changed(run):
+    names = ("same", "retrained", "damaged")
+    for name in names:
+        Path(name).write_text("weights 1")
+    keep_job(*names)
+    first = back_up(run) / "edgewater-project"
+    Path("retrained").write_text("weights 2")
+    flip_bit(first / "damaged")
+
+    second = back_up(run) / "edgewater-project"
+
+    assert [(second / name).samefile(first / name) for name in names] == [True, False, False]
+    assert [(second / name).read_text() for name in names] == ["weights 1", "weights 2", "weights 1"]
+
+
+def test_backup_of_a_restored_job_that_has_not_run_has_its_named_model_and_warns(run):
+    Path("edgewater.toml").write_text('[project]\nfiles = ["scores.py"]\n')
+    Path("model.onnx").write_text("weights")
+    keep()
+    keep_job("model.onnx")
+    run("restore", back_up_and_leave(run))
+
+    output = run("backup", "../copies")
+
+    assert "scores.py has not run here yet" in output.err
+    assert Path(output.out.partition(": ")[0], "edgewater-project/model.onnx").read_text() == "weights"
+
+
+def test_unattended_start_tolerates_failing_programs_after_a_restore_but_not_in_a_new_folder(run, monkeypatch):
+    Path("edgewater.toml").write_text('[project]\nfiles = ["boiler.py"]\n')
+    keep("boiler.py")
+    run("restore", back_up_and_leave(run))
+    Path("boiler.py").write_text("broken(")
+    plans = []
+    monkeypatch.setattr(UpCommand, "run", lambda up: plans.append(up._plan))
+    LastRun(DATA).keep()  # All that a start which failed has done.
+
+    run_unattended(UpOptions())
+    assert [plan.tolerates_failures for plan in plans] == [True]
+
+    with pytest.raises(EdgewaterError, match=r"boiler\.py"):
+        run_unattended(UpOptions(directory=Path("other"), config=Path("edgewater.toml")))
+    Path("edgewater.toml").write_text("[project")
+    with pytest.raises(EdgewaterError, match=r"edgewater\.toml"):
+        run_unattended(UpOptions())
+
+
+def test_restore_brings_back_what_the_mappings_need(run):
+    settings = '[project]\n[[mappings]]\nformat = "decode.py:parse"\n[[mappings]]\nschema = "order.avsc"\n'
+    files = {"edgewater.toml": settings, "decode.py": "import scale\n", "scale.py": "N = 2\n", "order.avsc": '"long"'}
+    for name, text in files.items():
+        Path(name).write_text(text)
+    keep()
+    verdicts = DATA / "run" / f"mapping{VERDICTS_SUFFIX}"
+    verdicts.write_bytes(b"verdicts")
+
+    run("restore", back_up_and_leave(run))
+
+    assert read_project() == files
+    assert verdicts.read_bytes() == b"verdicts"
 
 
 def test_backup_has_the_version_that_worked_and_says_so(run):
