@@ -139,10 +139,10 @@ def _check_and_change(arguments: argparse.Namespace, lake: Commits, changes: Map
     from edgewater_server.status.expectations import change_registry
 
     snapshot = lake.snapshot()
-    warnings = check_registry_change(arguments.dir, snapshot, changes, share_history=arguments.share_history)
+    checked = check_registry_change(arguments.dir, snapshot, changes, share_history=arguments.share_history)
     # Scripts and spreadsheets often describe readings in advance, so a name that is merely new gets no warning.
-    warnings += map(str, find_unknown_readings(snapshot, changes, only_mistakes=True))
-    change_registry(arguments.dir, lake, changes)
+    warnings = [*checked.warnings, *map(str, find_unknown_readings(snapshot, changes, only_mistakes=True))]
+    change_registry(arguments.dir, lake, changes, checked.marks)
     for warning in warnings:
         print(f"warning: {escape_text(warning)}", file=sys.stderr)
 

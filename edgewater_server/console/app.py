@@ -322,7 +322,7 @@ class ConsoleApp:
         return JSONResponse({} if gateway is None else gateway.to_document())
 
     async def _post_change(self, request: Request) -> Response:
-        from .access.device_moves import SharedHistoryError
+        from .access.former_customers import SharedHistoryError
         from .registry_api import ChangedMeanwhileError
         from .write_api import apply_change
 

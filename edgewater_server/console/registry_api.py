@@ -61,11 +61,11 @@ def save_details(
         after = make_metadata_lookup(apply_changes(entries, {device: values}))(device)
 
         _check_unchanged(seen, before, after)
-        warnings = check_registry_change(directory, snapshot, {device: values}, share_history=share_history)
-        warnings += _describe_inherited_values(device, values, after)
+        checked = check_registry_change(directory, snapshot, {device: values}, share_history=share_history)
+        warnings = checked.warnings + _describe_inherited_values(device, values, after)
         warnings += map(str, find_unknown_readings(snapshot, {device: values}))
 
-        change_registry(directory, lake, {device: values})
+        change_registry(directory, lake, {device: values}, checked.marks)
     return warnings
 
 

@@ -92,6 +92,11 @@ def read_users(directory: Path) -> dict[str, ConsoleUser]:
     return _read_unlimited_users(directory) | _read_limited_users(directory)
 
 
+def read_limits(directory: Path) -> dict[str, Selector]:
+    """Return the limited viewers' selectors by name. Raise StopError as `read_users` does."""
+    return {name: user.limit for name, user in read_users(directory).items() if user.limit is not None}
+
+
 def _read_unlimited_users(directory: Path) -> dict[str, ConsoleUser]:
     users = read_password_file(
         directory / FILE,

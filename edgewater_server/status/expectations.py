@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError
+from lake.devices.customer_marks import NO_MARKS, MarksUpdate
 from lake.devices.deleted_patterns import DELETED_PATTERNS_POSITION, read_deleted_patterns
 from lake.devices.expectation import is_retired, may_be_silent
 from lake.devices.registry import ALL_DEVICES, get_registry_version, read_registry, update_registry
@@ -30,11 +31,13 @@ _log = logging.getLogger("edgewater.status")
 _CACHE_S = 5.0
 
 
-def change_registry(directory: Path, lake: Commits, changes: Mapping[str, Mapping[str, str]]) -> None:
+def change_registry(
+    directory: Path, lake: Commits, changes: Mapping[str, Mapping[str, str]], marks: MarksUpdate = NO_MARKS
+) -> None:
     """Apply `changes` (device -> key -> value) to the lake of the stack in `directory`, as `update_registry` does."""
     from lake.user_transactions.commit import publish_all
 
-    update_registry(lake, changes, datetime.now(UTC))
+    update_registry(lake, changes, datetime.now(UTC), marks)
     publish_all(lake)  # If another process leads, the change is not visible yet.
     if any("expected" in values for values in changes.values()):
         share_expectations(directory, lake)

@@ -24,6 +24,7 @@ import pyarrow as pa
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.names import get_gateway
 from edgewater.text.suggestions import find_closest_name
+from lake.devices.customer_marks import NO_MARKS, MarksUpdate
 from lake.devices.expectation import RETIRED, is_retired, may_be_silent
 from lake.devices.reading_settings import (
     CounterRestarts,
@@ -234,8 +235,10 @@ def apply_changes(
     return changed
 
 
-def update_registry(lake: Commits, changes: Mapping[str, Mapping[str, str]], now: datetime) -> None:
-    """Set values (device -> key -> value) in one transaction. An empty value clears its key.
+def update_registry(
+    lake: Commits, changes: Mapping[str, Mapping[str, str]], now: datetime, marks: MarksUpdate = NO_MARKS
+) -> None:
+    """Set values (device -> key -> value) and store `marks` in one transaction. An empty value clears its key.
 
     Raise RejectError for an unknown key, an invalid value or a low limit above the high one, and NotACounterError for
     `restarts` without a counter.
@@ -253,7 +256,7 @@ def update_registry(lake: Commits, changes: Mapping[str, Mapping[str, str]], now
         raise LimitError("labels of devices", label_count, LABELS_MAX, "use those that are there")
 
     if appends := rows.build_tables():
-        lake.write(appends)
+        lake.write(appends | marks.build_tables(now), marks.links)
 
 
 def _check_reading_settings(snapshot: InternalSnapshot, changes: Mapping[tuple[str, str], Mapping[str, str]]) -> None:

@@ -16,6 +16,8 @@ CONTROL_TABLES = frozenset({CONTROLS, CONTROL_REQUESTS})
 """Their rows switch machines, so users' transactions cannot write them."""
 RESTORED_POSITION = "controls/restored", 0
 """A restore or a rollback of the lake advances this position, and the alarm service then pauses the controls."""
+CUSTOMER_MARKS = "edgewater_customer_marks"
+"""Its rows keep customers apart, so users' transactions cannot write it."""
 MERGED_STATE_TABLES = CONTROL_TABLES | {
     "edgewater_alarms",
     "edgewater_calls",
@@ -25,6 +27,7 @@ MERGED_STATE_TABLES = CONTROL_TABLES | {
 }
 """The device registry, the alarms and the controls, whose rows are merged when they are read."""
 STATE_TABLES = MERGED_STATE_TABLES | {
+    CUSTOMER_MARKS,
     JOB_CATALOG,
     JOB_MEMORY,
     JOB_TABLES,

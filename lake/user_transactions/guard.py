@@ -12,7 +12,7 @@ from lake.derived.hours_definition import find_expired_hours_end
 from lake.derived.merging import plan_stored_table
 from lake.snapshots.catalog import KIND_NAMES, CatalogEntry, find_owners
 from lake.snapshots.progress import SLOTS
-from lake.tables.own_tables import CONTROL_TABLES, has_provenance
+from lake.tables.own_tables import CONTROL_TABLES, CUSTOMER_MARKS, has_provenance
 from lake.tables.row_regions import format_time, span_condition
 from lake.tables.schema import BUILTIN_TABLES, HOURS, JOB_CATALOG, STORED_HOURS
 from lake.tables.sql_quoting import quote_identifier
@@ -167,6 +167,8 @@ def _find_owner(snapshot: InternalSnapshot, table: str) -> CatalogEntry | None:
         raise RejectError(f"table {JOB_CATALOG} is Edgewater's own; change it with the `edgewater jobs` commands")
     if table in CONTROL_TABLES:
         raise RejectError(f"table {table} is Edgewater's own; use `edgewater controls set` or the console instead")
+    if table == CUSTOMER_MARKS:
+        raise RejectError(f"table {table} is Edgewater's own; only `edgewater devices erase` removes a device's mark")
     return find_owners(snapshot.catalog).get(table)
 
 

@@ -10,11 +10,13 @@ import pyarrow as pa
 import pytest
 
 from edgewater.cli.main import main
-from edgewater_server.console.access.device_moves import SharedHistoryError, describe_replacement
+from edgewater_server.console.access.device_moves import describe_replacement
+from edgewater_server.console.access.former_customers import SharedHistoryError
 from edgewater_server.console.users import LIMITED_FILE, read_users, set_password
 from edgewater_server.console.write_api import apply_change
 from edgewater_server.serving.password_files import hash_password
 from lake.commits import open_commits
+from lake.devices.customer_marks import read_marked_devices
 from lake.devices.registry import read_registry, update_registry
 from lake.devices.selector import Selector
 from lake.tables.schema import READINGS
@@ -86,6 +88,7 @@ def test_later_assignment_needs_the_option(directory, capsys, earlier, change, d
         ["* site=elm"],
         ["hub site=elm --new"],
         ["unused site=elm"],
+        ["spare site=stock", "spare site=elm"],
         ["pump site="],
         ["pump site=oak name=Pump"],
     ],
@@ -116,9 +119,96 @@ def test_device_from_stock_is_refused_to_a_viewer_whose_selector_tests_another_k
 
 def test_cleared_label_counts_as_an_earlier_assignment(directory):
     set_password(directory, "fir", WORDS, devices="label.customer=fir")
+    set_password(directory, "ash", WORDS, devices="label.customer=ash")
     for value in ("ash", ""):
         assert run(directory, f"devices set spare label.customer={value}") == 0
     assert run(directory, "devices set spare label.customer=fir") != 0
+
+
+def read_marks(directory):
+    with open_commits(directory / "lake") as lake:
+        return read_marked_devices(lake.snapshot())
+
+
+@pytest.fixture
+def add_account(directory, monkeypatch):
+    monkeypatch.setattr("edgewater_server.console.users._SCRYPT_COST", 1)
+
+    def add(arguments):
+        monkeypatch.setattr("sys.stdin", io.StringIO(WORDS))
+        return run(directory, f"console password {arguments}")
+
+    return add
+
+
+@pytest.mark.parametrize(
+    ("earlier", "selector", "devices"),
+    [
+        (["devices set pump site=ash"], "site=ash", "pump"),
+        (["devices set gw site=", "devices set gw site=ash"], "site=ash", "gw~a, gw~b"),
+        (["console revoke oak"], "site=oak", "gw~a, gw~b, pump"),
+        (["console limit oak --devices pump"], "site=oak", "gw~a, gw~b"),
+        (["devices erase gw --yes"], "gw~a", "gw~a"),
+    ],
+)
+def test_new_account_needs_the_option_for_a_lost_device(directory, add_account, capsys, earlier, selector, devices):
+    for command in earlier:
+        assert run(directory, command) == 0
+    assert ", ".join(sorted(read_marks(directory))).startswith(devices)
+
+    assert add_account(f"ash --devices {selector}") != 0
+    assert f"ash would see all earlier readings and alarms of {devices}." in capsys.readouterr().err
+    assert "ash" not in read_users(directory)
+
+
+def test_consent_admits_colleagues_but_only_erasing_clears_the_mark(directory, add_account):
+    assert run(directory, "devices set pump site=ash") == 0
+    assert add_account("ash --devices site=ash --share-history") == 0
+    assert add_account("colleague --devices site=ash") == 0
+    assert add_account("fir --devices pump") != 0
+
+    assert run(directory, "devices erase pump --yes") == 0
+    assert read_marks(directory) == set()
+
+
+def test_devices_that_an_earlier_release_left_in_stock_are_marked_once(directory, add_account):
+    with open_commits(directory / "lake") as lake:
+        update_registry(lake, {"pump": {"site": "stock"}, "hub": {"site": ""}}, AT)
+    assert add_account("ash --devices site=stock") != 0
+
+    assert run(directory, "devices set spare site=ash") == 0
+    assert read_marks(directory) == {"pump", "hub~a"}
+    assert add_account("ash --devices site=ash") == 0
+
+
+def test_account_that_is_removed_without_the_lake_is_marked_later(directory, add_account, capsys):
+    assert run(directory, "devices set spare site=elm") == 0
+    (directory / "run").mkdir()
+    (directory / "lake").rename(directory / "unmounted")
+    assert run(directory, "console revoke oak") == 0
+    assert "warning: the lake could not record" in capsys.readouterr().err
+    assert "oak" not in read_users(directory)
+
+    (directory / "unmounted").rename(directory / "lake")
+    assert add_account("ash --devices site=oak") != 0
+    assert run(directory, "devices set pump site=elm") != 0
+
+
+def test_host_without_the_users_file_checks_the_recorded_selectors(directory, capsys):
+    assert run(directory, "devices set spare site=elm") == 0
+    (directory / LIMITED_FILE).unlink()
+    assert run(directory, "devices set pump site=elm") != 0
+    assert f"{HISTORY} pump." in capsys.readouterr().err
+
+
+def test_erasing_a_gateway_does_not_give_its_children_to_another_customer(directory, capsys):
+    assert run(directory, "devices set * site=elm") == 0
+    assert run(directory, "devices erase gw --yes") != 0
+    assert f"{HISTORY} gw~a, gw~b. Nothing was erased" in capsys.readouterr().err
+    assert read_entries(directory)["gw"].values == {"site": "oak"}
+
+    assert run(directory, "devices set gw~* site=oak") == 0
+    assert run(directory, "devices erase gw --yes") == 0
 
 
 def test_child_of_another_customers_gateway_gets_a_warning(directory, capsys):
@@ -185,6 +275,7 @@ def test_console_moves_a_device_only_with_consent(directory: Path) -> None:
 
     assert apply_change(directory, "register", json.dumps(change | {"share_history": True}).encode(), "anna") == []
     assert read_entries(directory)["pump"].values == {"site": "elm"}
+    assert read_marks(directory) == {"pump"}
 
 
 def test_replacement_names_the_viewers_of_a_gateways_children(directory: Path) -> None:
