@@ -14,10 +14,10 @@ from .former_customers import (
     Limits,
     SharedHistoryError,
     find_marked_devices,
+    list_devices_with_rows,
     refuse_new_viewers,
     store_marks,
 )
-from .visible_devices import list_stored_devices
 
 
 def check_limit_change(directory: Path, name: str, devices: str) -> None:
@@ -36,7 +36,7 @@ def check_limit_change(directory: Path, name: str, devices: str) -> None:
     try:
         with open_stack_lake(directory) as lake:
             snapshot = lake.snapshot()
-            protected = list_stored_devices(snapshot) - {""}
+            protected = list_devices_with_rows(snapshot)
             if old_limit is None:
                 protected &= find_marked_devices(snapshot, limits)
             get_values = make_metadata_lookup(read_registry(snapshot))

@@ -25,9 +25,9 @@ from .former_customers import (
     find_marked_devices,
     find_viewers,
     format_names,
+    list_devices_with_rows,
     refuse_new_viewers,
 )
-from .visible_devices import list_stored_devices
 
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
@@ -88,7 +88,7 @@ def check_erasure(directory: Path, snapshot: InternalSnapshot, gateway: str) -> 
     Raise RejectError if the values for all devices would then give a child to another customer.
     """
     entry = read_registry(snapshot, gateway).get(gateway)
-    if entry is None or not any(get_gateway(device) == gateway for device in list_stored_devices(snapshot)):
+    if entry is None or not any(get_gateway(device) == gateway for device in list_devices_with_rows(snapshot)):
         return NO_MARKS
 
     changes = {gateway: dict.fromkeys(entry.values, "")}
@@ -110,7 +110,7 @@ def describe_replacement(directory: Path, snapshot: InternalSnapshot, device: st
     if not limits:
         return []
 
-    family = [name for name in list_stored_devices(snapshot) if device in (name, get_gateway(name))]
+    family = [name for name in list_devices_with_rows(snapshot) if device in (name, get_gateway(name))]
     by_device = _assign_devices(limits, read_registry(snapshot), family)
     viewers = {viewer for names in by_device.values() for viewer in names}
     if not viewers:
@@ -126,7 +126,7 @@ def describe_replacement(directory: Path, snapshot: InternalSnapshot, device: st
 def _compare_viewers(snapshot: InternalSnapshot, limits: Limits, changes: _Changes) -> tuple[Viewers, Viewers]:
     """Return the viewers of the affected devices before and after `changes`. The former omit devices without rows."""
     registry = read_registry(snapshot)
-    stored = list_stored_devices(snapshot)
+    stored = list_devices_with_rows(snapshot)
     devices = {*stored, *registry, *changes} - {"", ALL_DEVICES}
     if ALL_DEVICES not in changes:
         families = {get_gateway(device) or device for device in changes}

@@ -14,6 +14,7 @@ from edgewater.protocol.names import get_gateway
 from lake.devices.customer_marks import NO_MARKS, MarksUpdate, read_marked_devices, read_recorded_limits
 from lake.devices.registry import ALL_DEVICES, make_metadata_lookup, read_registry, read_used_keys
 from lake.devices.selector import Selector
+from lake.tables.own_tables import OWN_TABLES
 
 from .visible_devices import list_stored_devices
 
@@ -40,6 +41,16 @@ class SharedHistoryError(RejectError):
         self.reason = reason
 
 
+def list_devices_with_rows(snapshot: InternalSnapshot) -> set[str]:
+    """Return the devices that have history. That of a rental, for example, is only in the results of a job."""
+    devices = list_stored_devices(snapshot)
+    for table in set(snapshot.tables) - OWN_TABLES:
+        for column in snapshot.stored_columns(table):
+            if column.name.lower() == "device" and column.type == "string":
+                devices.update(snapshot.distinct_values(table, column.name))
+    return devices - {""}
+
+
 def find_marked_devices(snapshot: InternalSnapshot, limits: Limits, earlier_limits: Limits | None = None) -> set[str]:
     """Return the devices that have had a customer, including those whose marks are not stored yet.
 
@@ -55,7 +66,7 @@ def find_marked_devices(snapshot: InternalSnapshot, limits: Limits, earlier_limi
     if not replaced:
         return marked
 
-    stored = list_stored_devices(snapshot) - {""}
+    stored = list_devices_with_rows(snapshot)
     get_values = make_metadata_lookup(read_registry(snapshot))
     for old_limit, new_limit in replaced:
         seen = old_limit.select(stored, get_values)
@@ -74,7 +85,7 @@ def _find_devices_in_stock(snapshot: InternalSnapshot, limits: Limits) -> set[st
         return set()
 
     assigned = {name for name, keys in read_used_keys(snapshot).items() if not keys.isdisjoint(tested_keys)}
-    stored = list_stored_devices(snapshot) - {""}
+    stored = list_devices_with_rows(snapshot)
     candidates = [device for device in stored if not assigned.isdisjoint((device, get_gateway(device), ALL_DEVICES))]
 
     get_values = make_metadata_lookup(read_registry(snapshot))

@@ -3,7 +3,7 @@
 import io
 import json
 import shlex
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pyarrow as pa
@@ -161,6 +161,13 @@ def test_new_account_needs_the_option_for_a_lost_device(directory, add_account, 
     assert "ash" not in read_users(directory)
 
 
+def test_device_whose_rows_are_only_results_is_protected(directory, capsys):
+    with open_commits(directory / "lake") as lake:
+        lake.write({"rental_days": pa.table({"device": ["unused", None], "hours": [6.5, 1.0]})})
+    assert run(directory, "devices set unused site=elm") != 0
+    assert f"{HISTORY} unused." in capsys.readouterr().err
+
+
 def test_consent_admits_colleagues_but_only_erasing_clears_the_mark(directory, add_account):
     assert run(directory, "devices set pump site=ash") == 0
     assert add_account("ash --devices site=ash --share-history") == 0
@@ -173,7 +180,7 @@ def test_consent_admits_colleagues_but_only_erasing_clears_the_mark(directory, a
 
 def test_devices_that_an_earlier_release_left_in_stock_are_marked_once(directory, add_account):
     with open_commits(directory / "lake") as lake:
-        update_registry(lake, {"pump": {"site": "stock"}, "hub": {"site": ""}}, AT)
+        update_registry(lake, {"pump": {"site": "stock"}, "hub": {"site": ""}}, AT + timedelta(days=1))
     assert add_account("ash --devices site=stock") != 0
 
     assert run(directory, "devices set spare site=ash") == 0
