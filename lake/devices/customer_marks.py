@@ -17,6 +17,7 @@ import pyarrow as pa
 
 from edgewater.errors import StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from lake.devices.selector import Selector
 from lake.tables.own_tables import CUSTOMER_MARKS
 from lake.tables.staging import PositionUpdate
@@ -58,7 +59,7 @@ def read_recorded_limits(snapshot: InternalSnapshot) -> dict[str, Selector] | No
         return None
 
     try:
-        return msgspec.json.decode(state, type=dict[str, Selector])
+        return msgspec.json.decode(state, type=prepare_type(dict[str, Selector]))
     except DECODE_ERRORS as error:
         raise StopError(f"the list of limited viewers cannot be read ({error}); upgrade Edgewater") from None
 
