@@ -78,7 +78,8 @@ class RuleEvaluators:
         self.thresholds.set_rules(alarms, device_details, registry, self._hidden_rules, holding)
         silences = tracker.list_holding(RuleKind.NO_DATA)
         self._no_data.set_alarms(silences)
-        self._silent_readings.set_rules(alarms, silences)
+        self._with_probe_rules = [*alarms, *self._rules.probe_rules.values()]
+        self._silent_readings.set_rules(self._with_probe_rules, silences, self.thresholds.unconfirmed)
         self._queries.set_rules(alarms, device_details, tracker.list_holding(RuleKind.QUERY))
 
     def evaluate_status(
@@ -96,7 +97,7 @@ class RuleEvaluators:
         details = self._device_details
         update_send_intervals(self._send_intervals, document["devices"]["devices"])
 
-        silences = self._no_data.evaluate(document, self._rules.alarms.values(), details, self._expected)
+        silences = self._no_data.evaluate(document, self._with_probe_rules, details, self._expected)
         sightings = self._no_data.sightings
         written_until = allow_for_unseen_rows(document, committed_until)
         silences += self._silent_readings.evaluate(snapshot, written_until, sightings, details)
@@ -141,7 +142,8 @@ class RuleEvaluators:
             self._timeline,
         )
         for bus in buses:
-            releaser.end_summaries(bus, self._rules.alarms[bus.rule], outbox)
+            if rule := self._rules.get_rule(bus.rule):
+                releaser.end_summaries(bus, rule, outbox)
         releaser.release(outbox, self._rules)
 
     def list_problems(self) -> list[str]:

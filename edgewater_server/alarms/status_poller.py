@@ -31,6 +31,7 @@ class StatusPoller:
             rule.kind in (RuleKind.NO_DATA, RuleKind.PROBLEM) or rule.change or rule.table
             for rule in rules.alarms.values()
         )
+        needs_devices |= bool(rules.probe_rules)
         needs_devices |= any(control.has_pattern for control in rules.controls.values())
         return self._read_status(needs_devices or rules.home_assistant is not None)
 

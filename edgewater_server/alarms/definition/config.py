@@ -35,6 +35,7 @@ from .config_types import AlarmRule, ProjectPaths, Receiver, ResultExport
 from .control_config import ControlParser
 from .controls import Control
 from .keys import CONDITION_KEYS, HOME_ASSISTANT_KEYS, RESULT_KEYS, RULE_KEYS
+from .probe_rules import derive_probe_rules
 from .receiver_config import ReceiverParser
 from .schedules import WeeklySchedule
 from .statestream import StatestreamDevices
@@ -118,6 +119,10 @@ class AlarmConfig:
                     table.fail(f"there are two alarms named {quote_value(alarm.name)}; rename one", "name")
                 self.alarms[alarm.name] = alarm
 
+        # A selector only implies `built_in = false`, and its receiver does get the alarms about its own probes.
+        excluded = {name for name in self.receivers if receiver_tables.values[name].get("built_in") is False}
+        self.probe_rules = derive_probe_rules(self.alarms, self.receivers, excluded)
+
         self.results: list[ResultExport] = []
         for table in top.tables("results", tuple(RESULT_KEYS)):
             with skip_on_error():
@@ -129,7 +134,12 @@ class AlarmConfig:
         """Return these settings without the named alarm rules."""
         config = copy.copy(self)
         config.alarms = {name: rule for name, rule in self.alarms.items() if name not in names}
+        config.probe_rules = {name: rule for name, rule in self.probe_rules.items() if rule.parent not in names}
         return config
+
+    def get_rule(self, name: str) -> AlarmRule | None:
+        """Return the rule of an alarm, which is in the settings or derived from them."""
+        return self.alarms.get(name) or self.probe_rules.get(name)
 
     def _parse_home_assistant(self, top: TomlTable, receivers: ReceiverParser) -> None:
         self.home_assistant: Selector | None = None

@@ -59,7 +59,10 @@ class Occurrence:
     measured_at: datetime | None = None
     """The time of its last row, if the condition is over and counts only because that row was late by design."""
     silent_children: tuple[str, ...] = ()
-    """The children for whose silence it stands, if it is about a bus or is the problem of a silent gateway."""
+    """The children for whose silence it stands, if it is about a bus or is the problem of a silent gateway.
+
+    A probe rule's alarm about a gateway or a site has the devices whose runs are unconfirmed.
+    """
 
     @property
     def key(self) -> AlarmKey:
@@ -101,7 +104,7 @@ class Occurrence:
         if self.bound is None:
             states = [state for state in self.alarm.equals if not isinstance(state, str)]
             return format_number(self.value, states, digits), ""
-        if self.alarm.kind == RuleKind.THRESHOLD:  # Its bound is as a user wrote it, whereas a query's is computed.
+        if self.alarm.kind in (RuleKind.THRESHOLD, RuleKind.NO_DATA):  # A user wrote it, whereas a query computes it.
             return format_number(self.value, [self.bound], digits), format_exact(self.bound)
         return format_pair(self.value, self.bound, digits)
 
@@ -112,7 +115,7 @@ class Occurrence:
             return f"{subject} since {{since}}", subject
         if self.alarm.text and (self.reading or not self.alarm.reading):  # It would misname a silent gateway.
             return self.alarm.text, self.alarm.text
-        if self.alarm.kind == RuleKind.NO_DATA:
+        if self.alarm.kind == RuleKind.NO_DATA and self.value is None:
             subject = "{name}: {reading} silent" if self.reading else "{name}: silent"
             return f"{subject} since {{since}}", subject
         if self.alarm.equals:
@@ -120,9 +123,14 @@ class Occurrence:
             return subject, subject
 
         unit = " {unit}" if has_unit else ""
-        if self.alarm.kind == RuleKind.THRESHOLD and self.value is not None and self.bound is not None:
+        has_limit = self.alarm.kind in (RuleKind.THRESHOLD, RuleKind.NO_DATA)
+        if has_limit and self.value is not None and self.bound is not None:
             side = "above" if self.value > self.bound else "below"
             limit = f"{side} {{bound}}{unit}"
+            if self.alarm.kind == RuleKind.NO_DATA:
+                subject = "{name}: {reading} silent"
+                last_value = f"after {{value}}{unit}, {limit}"
+                return f"{subject} since {{since}} {last_value}", f"{subject} {last_value}"
             return f"{{name}}: {{reading}} {{value}}{unit}, {limit}", f"{{name}}: {{reading}} {limit}"
 
         subject = f"{{name}}: {sanitize_field(self.alarm.name)}"

@@ -14,6 +14,8 @@ A value that is overdue is traced to its sender, which is the device or a child'
 Many children whose values stop together share an alarm (`silent_buses.py`). Timeouts restart when the alarm of a site,
 gateway or bus ends. An agent's clean shutdown counts as an outage (`deadlines.py`).
 
+A probe rule watches only the devices that `dead_probes.py` names.
+
 Limits: a rule visits only the devices whose last value is older than its timeout.
 """
 
@@ -33,6 +35,7 @@ import msgspec
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import get_gateway
 from edgewater_server.alarms.definition.config_types import AlarmRule, DeviceDetails, RuleKind
+from edgewater_server.alarms.definition.probe_rules import ProbeRule
 from edgewater_server.alarms.evaluation.lateness import get_send_interval_s
 from edgewater_server.alarms.evaluation.occurrence import (
     NOT_EXPECTED,
@@ -44,6 +47,7 @@ from edgewater_server.alarms.evaluation.occurrence import (
 )
 from edgewater_server.alarms.evaluation.timeline import Timeline
 from edgewater_server.alarms.evaluation.value_sources import get_arrival_column
+from edgewater_server.alarms.thresholds.unconfirmed_runs import UnconfirmedRuns
 from edgewater_server.alarms.thresholds.values import IS_LIVE_SQL
 from lake.devices.expectation import is_retired, may_be_silent
 from lake.snapshots.internal_snapshot import InternalSnapshot
@@ -51,6 +55,7 @@ from lake.tables.sql_quoting import quote_identifier
 from stream_jobs.jobs.state_store import StateEntries
 from stream_jobs.presence.tracked_device import IRREGULAR_US, SILENT_MIN_US, SILENT_TIMES, is_decommissioned
 
+from .dead_probes import DeadProbes
 from .deadlines import compute_deadline_s
 from .last_values import ARRIVALS_KEPT, LastValues, Source, list_tables, select_arrivals
 from .listening import SteadyTime
@@ -60,6 +65,8 @@ from .silent_buses import Child, SilentBuses, is_bus_alarm
 _USUAL_MIN_S = SILENT_MIN_US / 1e6
 _IRREGULAR_S = IRREGULAR_US / 1e6
 _READ_INTERVAL_S = 5.0
+_IDLE_READ_INTERVAL_S = _USUAL_MIN_S - _READ_INTERVAL_S
+"""Leaves time for two reads before the value of a run that has begun meanwhile is overdue."""
 _SHUTDOWN_SETTLE_S = 15.0
 """An agent that has started again counts as shut down until its first report, which comes within this time."""
 
@@ -99,6 +106,7 @@ class SilentReadingEvaluator:
     def __init__(self, stored: Mapping[tuple[str, str], StateEntries], timeline: Timeline) -> None:
         self._timeline = timeline
         self._values = LastValues(stored, timeline)
+        self._probes = DeadProbes(stored, timeline)
         self._present_s = -math.inf
         """The steady time up to which all received values have been read."""
         self._back_s: dict[tuple[str, str, str], float] = {}
@@ -107,9 +115,11 @@ class SilentReadingEvaluator:
             self._back_s = msgspec.msgpack.decode(back, type=prepare_type(dict[tuple[str, str, str], float]))
         self._has_returns = False
 
-    def set_rules(self, alarms: Iterable[AlarmRule], holding: Iterable[Occurrence]) -> None:
+    def set_rules(self, alarms: Iterable[AlarmRule], holding: Iterable[Occurrence], runs: UnconfirmedRuns) -> None:
         """Switch to these rules. `holding` are the no-data alarms whose condition has not ended."""
         self._rules = {rule.name: rule for rule in alarms if rule.kind == RuleKind.NO_DATA and rule.reading}
+        self._has_only_probe_rules = all(isinstance(rule, ProbeRule) for rule in self._rules.values())
+        self._probes.set_runs(runs)
         own = [occurrence for occurrence in holding if occurrence.alarm.reading]
         self._buses = SilentBuses(item for item in own if is_bus_alarm(item.device, item.reading))
         self._silent = {item.key: item for item in own if item.key not in self._buses.open}
@@ -139,7 +149,9 @@ class SilentReadingEvaluator:
         if is_reading and committed_until is not None:
             self._values.read(snapshot, committed_until)
             self._present_s = now_s - self._timeline.get_age_s(committed_until)
-            self._next_read_s = now_s + self._read_interval_s
+            self._probes.note_read(self._present_s)
+            is_idle = self._has_only_probe_rules and self._probes.is_idle and not (self._silent or self._buses.open)
+            self._next_read_s = now_s + (_IDLE_READ_INTERVAL_S if is_idle else self._read_interval_s)
 
         current = _Pass(sightings, device_details)
         ended = []
@@ -163,6 +175,9 @@ class SilentReadingEvaluator:
         last = self._values.by_source[_get_source(rule)].get(device)
         return None if last is None else last.wall_s
 
+    def _watches(self, rule: AlarmRule, device: str, current: _Pass) -> bool:
+        return not self._probes.rules_out(rule, device) and _is_watched(rule, device, current.details)
+
     def _group_children(self, rule: AlarmRule, current: _Pass) -> dict[str, list[Child]]:
         """Return the children that have had the reading and have no alarm of their own, by gateway."""
         by_gateway = defaultdict[str, list[Child]](list)
@@ -176,7 +191,7 @@ class SilentReadingEvaluator:
         ended = []
         for rule_name in {bus.alarm.name for bus in self._buses.open.values()}:
             rule = self._rules[rule_name]
-            is_watched = partial(_is_watched, rule, device_details=current.details)
+            is_watched = partial(self._watches, rule, current=current)
             ended += self._buses.end_alarms(rule, self._group_children(rule, current), is_watched, self._timeline.now)
 
         for bus in ended:
@@ -198,27 +213,35 @@ class SilentReadingEvaluator:
 
     def _raise_overdue(self, current: _Pass) -> None:
         present_s = min(self._present_s, current.sightings.at.steady_s)
+        by_source = self._values.by_source
+        sources = {_get_source(rule) for rule in self._rules.values() if not isinstance(rule, ProbeRule)}
         oldest_first = {
-            source: sorted((last.steady_s, name) for name, last in by_device.items())
-            for source, by_device in self._values.by_source.items()
+            source: sorted((last.steady_s, name) for name, last in by_source[source].items()) for source in sources
         }
         for rule in self._rules.values():
             if not rule.is_active_at(self._timeline.now):
                 continue
 
-            candidates = oldest_first.get(_get_source(rule), [])
-            count = bisect.bisect(candidates, (present_s - (rule.silent_s or _USUAL_MIN_S), ""))
+            if isinstance(rule, ProbeRule):
+                names = self._probes.list_candidates(rule, by_source[_get_source(rule)])
+            else:
+                candidates = oldest_first[_get_source(rule)]
+                count = bisect.bisect(candidates, (present_s - (rule.silent_s or _USUAL_MIN_S), ""))
+                names = [name for _, name in candidates[:count]]
+
             overdue = []
-            for _, name in candidates[:count]:
+            for name in names:
                 if _get_key(rule, name) in self._silent or not _is_watched(rule, name, current.details):
                     continue
                 if occurrence := self._judge(rule, name, current, present_s):
                     overdue.append(occurrence)
 
             on_buses = self._open_bus_alarms(rule, overdue, current)
+            overdue = [occurrence for occurrence in overdue if occurrence.device not in on_buses]
+            if overdue and isinstance(rule, ProbeRule):
+                overdue = self._probes.describe(rule, overdue, current.details)
             for occurrence in overdue:
-                if occurrence.device not in on_buses:
-                    self._silent.setdefault(occurrence.key, occurrence)
+                self._silent.setdefault(occurrence.key, occurrence)
 
     def _open_bus_alarms(self, rule: AlarmRule, overdue: list[Occurrence], current: _Pass) -> set[str]:
         """Return the children whose bus has, or is about to get, one alarm for all of them."""
@@ -226,7 +249,7 @@ class SilentReadingEvaluator:
             return set()
 
         watched = {
-            gateway: [child for child in children if _is_watched(rule, child.name, current.details)]
+            gateway: [child for child in children if self._watches(rule, child.name, current)]
             for gateway, children in self._group_children(rule, current).items()
         }
         return self._buses.absorb(overdue, watched)
@@ -305,13 +328,13 @@ class SilentReadingEvaluator:
             if may_be_silent(current.details(occurrence.device)) or (sightings.is_complete and not is_listed):
                 return NOT_EXPECTED
         if occurrence.reading:
-            return None if rule.watches(occurrence.device, current.details(occurrence.device)) else NOT_WATCHED
+            return None if self._watches(rule, occurrence.device, current) else NOT_WATCHED
         if not sightings.is_complete or self._next_read_s == -math.inf:
             return None  # The devices, or their values, are not known yet.
 
         senders = {occurrence.device} if occurrence.device else {*current.list_senders(rule.together, occurrence.site)}
         behind = (name for name in devices if (get_gateway(name) or name) in senders)
-        return None if any(_is_watched(rule, name, current.details) for name in behind) else NOT_WATCHED
+        return None if any(self._watches(rule, name, current) for name in behind) else NOT_WATCHED
 
     @property
     def is_changed(self) -> bool:
@@ -320,7 +343,7 @@ class SilentReadingEvaluator:
 
     def take_changes(self) -> dict[str, StateEntries]:
         """Return the state to store, by step name."""
-        changes = self._values.take_changes()
+        changes = self._values.take_changes() | self._probes.take_changes()
         if self._has_returns:
             changes["silent readings"] = {"back": msgspec.msgpack.encode(self._back_s)}
         self._has_returns = False

@@ -16,6 +16,7 @@ from edgewater.settings.unmatched_names import list_examples
 from edgewater.text.plurals import count_of
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import AlarmRule, DeviceDetails, RuleKind, sanitize_field
+from edgewater_server.alarms.definition.probe_rules import ProbeRule
 from edgewater_server.alarms.evaluation.occurrence import Occurrence
 from edgewater_server.alarms.silence.silent_buses import is_group_alarm
 from lake.devices.expectation import may_be_silent
@@ -98,7 +99,7 @@ class AlarmRouter:
         """Return the silent devices that get no alarm of their own because of this one."""
         rule = occurrence.alarm
         devices = set(occurrence.silent_children)
-        if rule.kind == RuleKind.NO_DATA and not occurrence.reading:
+        if rule.kind == RuleKind.NO_DATA and not occurrence.reading and not isinstance(rule, ProbeRule):
             devices.update(subjects, *(self._children.get(device, ()) for device in subjects))
 
         details = {device: self._details(device) for device in devices}

@@ -192,7 +192,7 @@ class AlarmTracker:
             if entry.kind == RuleKind.BUILT_IN:
                 continue  # Its rule is not in the settings.
 
-            rule = rules.alarms.get(entry.rule)
+            rule = rules.get_rule(entry.rule)
             same = rule is not None and rule.kind == entry.kind and _has_same_source(rule, entry)
             details = device_details(entry.device)
             # A no-data rule also watches the gateways of its devices, and only its evaluator knows those.
@@ -221,9 +221,8 @@ class AlarmTracker:
         """Return the alarms of one kind of rule whose condition has not ended."""
         occurrences = []
         for entry in self._list_holding():
-            if entry.kind == kind:
-                rule_name, device, site, reading = entry.key
-                rule = self._rules.alarms[rule_name]
+            if entry.kind == kind and (rule := self._rules.get_rule(entry.rule)):
+                _, device, site, reading = entry.key
                 offset = entry.condition_since - entry.since
                 occurrences.append(Occurrence(rule, device, reading, entry.since, site=site, offset=offset))
         return occurrences

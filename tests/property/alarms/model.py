@@ -21,6 +21,8 @@ _ALARM = re.compile(rf"(\w+)/({_DEVICE.pattern})")
 UNSPECIFIED = "stopped where the manual allows two results"
 _CANNOT_TELL = "Edgewater cannot tell "
 _CANNOT_TELL_AFTER_S = 300
+_NO_READING = ": no reading"
+_SILENT_MIN_S = 30
 _LONGEST_RETRY_DELAY_S = 300
 _LAST_PASSES_MAX = 12
 
@@ -195,6 +197,18 @@ class Model:
             assert self._now_s - failed_s >= _CANNOT_TELL_AFTER_S, f"{message}, but it has not failed for that long"
         self.deliveries.expect(message, (), {*RECEIVER_OF})  # Any address may be told, and none has to be.
 
+    def _compare_probe_alarm(self, message: Message) -> None:
+        """Check that a gap in the numbers preceded it. test_dead_probes.py checks when such an alarm must come."""
+        has_stepped = self.counts["step forward"] + self.counts["step back"]
+        if message.event == "raised" and message.device in (*DEVICES, *CHILDREN) and not has_stepped:
+            since_s = to_seconds(message.since)
+            numbers = [one for one in self.oracle.readings[message.device] if not isinstance(one.value, str)]
+            delays_s = {one.received_s - since_s for one in numbers}
+            assert 0 in delays_s, f"{message} does not begin with a reading"
+            assert self._now_s - since_s > _SILENT_MIN_S, f"{message} is early"
+            assert not any(0 < delay_s <= _SILENT_MIN_S for delay_s in delays_s), f"{message}, but readings came"
+        self.deliveries.expect(message, (), {*RECEIVER_OF})
+
     def _record_tries(self) -> None:
         tries, self._tries = sorted(self._tries, key=lambda attempt: attempt[0] != WITNESS), []
         for address, messages, behavior in tries:
@@ -213,6 +227,9 @@ class Model:
         """Check that the oracle has the event that the witness has got."""
         if message.rule.startswith(_CANNOT_TELL):
             self._compare_failure_alarm(message)
+            return
+        if message.rule.endswith(_NO_READING):
+            self._compare_probe_alarm(message)
             return
         is_new = sum(number == message.number for number, _ in self._witnessed) == 1
         for event in self._unheard:
