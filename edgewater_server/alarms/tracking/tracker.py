@@ -221,8 +221,10 @@ class AlarmTracker:
         """Return the alarms of one kind of rule whose condition has not ended."""
         occurrences = []
         for entry in self._list_holding():
-            if entry.kind == kind and (rule := self._rules.get_rule(entry.rule)):
-                _, device, site, reading = entry.key
+            if entry.kind == kind:
+                rule_name, device, site, reading = entry.key
+                rule = self._rules.get_rule(rule_name)
+                assert rule is not None, "set_rules() has ended the alarms of removed rules"
                 offset = entry.condition_since - entry.since
                 occurrences.append(Occurrence(rule, device, reading, entry.since, site=site, offset=offset))
         return occurrences
