@@ -77,6 +77,9 @@ class ImportedRows(LiveReadings, Protocol):
     def delete(self, ranges: Mapping[RowRange, Counter[RowKey]]) -> None:
         """Delete the rows in each range, except for as many of each as its counter says. This is idempotent."""
 
+    def list_frozen_tables(self, first_us: Mapping[str, int]) -> list[str]:
+        """Return the tables of jobs whose frozen results would miss new rows, given their first time by stream."""
+
     def list_unreachable_tables(self) -> list[str]:
         """Return the tables of jobs whose results do not follow a deletion."""
 

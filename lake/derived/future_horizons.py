@@ -1,5 +1,7 @@
 """Lower a horizon that was stored while the clock was ahead, so that its table follows new rows again.
 
+A horizon that an earlier release has set before retention needed it is lowered in the same way (see `first_freeze.py`).
+
 Guarantees: a horizon is lowered only over time without results. So no frozen result changes, even if it is the present
 clock that is wrong.
 """
@@ -57,6 +59,11 @@ def lower_horizon(plan: Plan, progress: Progress, retentions: Mapping[str, Reten
         excluded_before=min(progress.excluded_before, horizon),
         applied_from={change: min(start, horizon) for change, start in progress.applied_from.items()},
     )
+
+
+def remove_horizon(plan: Plan, progress: Progress, retentions: Mapping[str, Retention]) -> Progress:
+    """Return `progress` as if nothing had been frozen. The caller has to compute the results before the old horizon."""
+    return replace(lower_horizon(plan, progress, retentions, BEFORE_ALL), applied_from={})
 
 
 def find_row_times(snapshot: InternalSnapshot, table: str, time: str | None, span: Span) -> Span | None:

@@ -1,6 +1,6 @@
 """The derived tables and stateful steps as readers of other tables: which rows they still need, and how many."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -8,6 +8,7 @@ from edgewater.errors import RejectError
 from edgewater.protocol.streams import MINUTES, READINGS
 from lake.snapshots.catalog import CatalogEntry, find_owners
 from lake.snapshots.progress import SLOTS, Progress
+from lake.tables.schema import STORED_HOURS
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Region, clip_region
 
 if TYPE_CHECKING:
@@ -30,6 +31,21 @@ class Reader:
     def find_keep_from(self, table: str) -> int:
         """Return the time from which the rows of an input are needed. One that was never read is needed whole."""
         return min(progress.keep_from.get(table, BEFORE_ALL) for progress in self.slots)
+
+    def find_first_freeze(self) -> int | None:
+        """Return when its first results will be frozen, or None if some are or if no input row is about to expire."""
+        deadlines = [progress.first_freeze_us for progress in self.slots if progress.horizon == BEFORE_ALL]
+        return max((deadline for deadline in deadlines if deadline is not None), default=None)
+
+    def has_nothing_to_freeze(self, snapshot: InternalSnapshot, table: str, cutoff: int) -> bool:
+        """Return True if it has run, and keeps all of `table` only because no row is older than `cutoff`."""
+        if snapshot.progress.read_retention(table).cutoff > BEFORE_ALL:
+            return False
+        if not all(progress.definition and progress.horizon == BEFORE_ALL for progress in self.slots):
+            return False
+        from lake.derived.first_freeze import has_rows_before
+
+        return not has_rows_before(snapshot, table, cutoff)
 
     def needs_table(self, snapshot: InternalSnapshot, table: str) -> bool:
         """Return True if `table` is an input of the definition that ran last, or of one that has yet to run."""
@@ -77,6 +93,20 @@ class Reader:
 def list_readers(snapshot: InternalSnapshot) -> list[Reader]:
     owners = find_owners(snapshot.catalog).values()
     return [Reader.read(snapshot, entry) for entry in owners if entry.name == entry.progress_name]
+
+
+def list_frozen_readers(snapshot: InternalSnapshot, first_us: Mapping[str, int]) -> list[str]:
+    """Return the stored tables and steps' tables that would miss new rows. `first_us` has their first time by table."""
+    if READINGS in first_us:
+        first_us = {**first_us, **dict.fromkeys((MINUTES, STORED_HOURS), first_us[READINGS])}
+
+    names = []
+    for entry in find_owners(snapshot.catalog).values():
+        if entry.kind in ("stored", "keyed"):
+            kept = (item for progress in Reader.read(snapshot, entry).slots for item in progress.keep_from.items())
+            if any(first_us.get(table, AFTER_ALL) < start for table, start in kept):
+                names.append(entry.name)
+    return sorted(names)
 
 
 def measure_backlog_s(snapshot: InternalSnapshot, reader: Reader, table: str) -> int:

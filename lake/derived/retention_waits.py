@@ -3,6 +3,7 @@
 A wait begins when maintenance finds that a job holds it up, so the time in which nothing ran does not count. It lasts
 for a quarter of the retention age, and begins again whenever the job advances. After that, retention stays a quarter of
 the age behind. The deadline is stored in the lake, so it survives restarts and changes of the leader.
+A job that delays its first freeze (see `first_freeze.py`) is waited for in the same way.
 """
 
 from dataclasses import dataclass, field
@@ -49,7 +50,10 @@ def limit_cutoff(snapshot: InternalSnapshot, table: str, age_s: int, now_us: int
         stored = store.read_waits(reader.entry.name).get(table)
         wait = None
         is_behind = keep_from < cutoff - _USUAL_DELAY_US
-        if is_behind and reader.has_stored_results(snapshot, table, cutoff):
+        is_delayed = _find_pending_freeze(reader, now_us) is not None
+        if is_behind and not is_delayed:
+            is_behind = not reader.has_nothing_to_freeze(snapshot, table, cutoff)
+        if is_behind and not is_delayed and reader.has_stored_results(snapshot, table, cutoff):
             keep_from = max(keep_from, cutoff - patience_us)
         elif is_behind:
             fresh = Wait(cutoff, now_us + patience_us, measure_backlog_s(snapshot, reader, table))
@@ -63,6 +67,12 @@ def limit_cutoff(snapshot: InternalSnapshot, table: str, age_s: int, now_us: int
             limit.updates.append(store.update_wait(reader.entry.name, table, wait))
         limit.cutoff = min(limit.cutoff, keep_from)
     return limit
+
+
+def _find_pending_freeze(reader: Reader, now_us: int) -> int | None:
+    """Return the time of a reader's first freeze, unless it is overdue or not planned."""
+    freeze_us = reader.find_first_freeze()
+    return freeze_us if freeze_us is not None and now_us < freeze_us + _USUAL_DELAY_US else None
 
 
 def _find_patience_us(age_s: int) -> int:
@@ -85,15 +95,24 @@ def describe_waits(snapshot: InternalSnapshot, entry: CatalogEntry, now_us: int)
     notices = []
     for table, wait in store.read_waits(entry.name).items():
         age_s = store.read_retention(table).age_s
-        if age_s is None or Reader.read(snapshot, entry).find_keep_from(table) >= wait.cutoff:
+        state = Reader.read(snapshot, entry)
+        if age_s is None or state.find_keep_from(table) >= wait.cutoff:
             continue
 
         reader = f"table {entry.name} of job {entry.job_name}"
         deadline = format_time(wait.deadline_us)
+        is_stalled = wait.deadline_us - now_us < _WARNING_SHARE * _find_patience_us(age_s)
+        freeze_us = _find_pending_freeze(state, now_us)
         if wait.is_over:
             text = (
                 f"retention of {table} stopped waiting for {reader} at {deadline}, and deletes rows that it may not "
                 "have read; run, repair or delete the job"
+            )
+        elif freeze_us is not None and freeze_us < wait.deadline_us:
+            is_stalled = False
+            text = (
+                f"retention of {table} waits until {format_time(freeze_us)}, so that old rows which arrive until then "
+                f"still reach {reader}"
             )
         else:
             text = (
@@ -101,7 +120,6 @@ def describe_waits(snapshot: InternalSnapshot, entry: CatalogEntry, now_us: int)
                 f"deleted from {deadline} on"
             )
 
-        is_stalled = wait.deadline_us - now_us < _WARNING_SHARE * _find_patience_us(age_s)
         notices.append(
             Notice(
                 level="warning" if is_stalled else "note",

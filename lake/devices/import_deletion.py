@@ -30,6 +30,7 @@ from edgewater.protocol.time_units import us_to_datetime
 from lake.commits import Commits, open_commits
 from lake.derived.hours_definition import find_expired_hours_end
 from lake.derived.plan import HOUR_US
+from lake.derived.readers import list_frozen_readers
 from lake.devices.completeness import DEFAULT_JOB
 from lake.devices.corrected_forms import RecordedCorrections
 from lake.devices.corrections import CorrectionRecord, list_corrected_keys, read_records
@@ -133,6 +134,9 @@ class LakeImportedRows(LakeLiveReadings):
                     key: seq for key, seq in missing.items() if key not in epochs or epochs[key].acknowledged < seq
                 }
         return not missing
+
+    def list_frozen_tables(self, first_us: Mapping[str, int]) -> list[str]:
+        return list_frozen_readers(self._lake.snapshot(held=False, merged=False), first_us)
 
     def list_unreachable_tables(self) -> list[str]:
         snapshot = self._lake.snapshot(held=False)

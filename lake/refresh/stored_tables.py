@@ -20,6 +20,7 @@ from edgewater.system.pacing import compute_period_s
 from lake.commits import Commits
 from lake.derived import evaluation
 from lake.derived.failing_rows import FailedQuery, FailingRowFinder
+from lake.derived.first_freeze import may_be_premature, may_freeze, plan_first_freeze
 from lake.derived.former_view import carry_past_switch
 from lake.derived.frozen_results import (
     explain_hidden_columns,
@@ -27,7 +28,7 @@ from lake.derived.frozen_results import (
     find_unapplied_changes,
     has_results,
 )
-from lake.derived.future_horizons import find_frozen_end, find_reopening_range, lower_horizon
+from lake.derived.future_horizons import find_frozen_end, find_reopening_range, lower_horizon, remove_horizon
 from lake.derived.horizons import (
     find_horizon,
     find_keep_from,
@@ -182,6 +183,7 @@ class _Refresh:
                 self.progress = replace(self.progress, error=format_pause(refusal))
             elif not plan.missing:
                 self.progress = carry_past_switch(self._snapshot, self._entry, plan, self.progress, retentions)
+                self._plan_first_freeze(plan, retentions)
                 self._note_unapplied_changes(plan, retentions)
                 self.compute_with_plan(plan, retentions, cuts)
                 if NO_ZONE in self.progress.error and not retentions:
@@ -229,10 +231,26 @@ class _Refresh:
         now_us = self._context.read_trusted_time()
         cutoffs = {table: find_next_cutoff(item.age_s, now_us) for table, item in retentions.items() if item.age_s}
         horizon = find_horizon(plan, cutoffs)
-        if horizon > self.progress.horizon and self._is_finished_before(plan, horizon):
+        is_due = horizon > self.progress.horizon and may_freeze(self.progress, now_us)
+        if is_due and self._is_finished_before(plan, horizon):
             self._move_horizon(self._slice(plan), retentions, horizon)
         elif self._keeps_too_much(plan, retentions):
             self._move_horizon(self._slice(plan), retentions, self.progress.horizon)
+
+    def _plan_first_freeze(self, plan: Plan, retentions: Mapping[str, Retention]) -> None:
+        progress = self.progress
+        now_us = self._context.read_trusted_time()
+        if may_be_premature(progress, retentions):
+            if find_frozen_end(self._slice(plan), self._entry.name, progress.horizon) > BEFORE_ALL:
+                progress = replace(progress, first_freeze_us=now_us)
+            else:
+                # Rows that were left out may be the neighbors of later ones.
+                end = AFTER_ALL if any(scan.neighbors for scan in plan.scans) else progress.horizon
+                invalid = merge_spans((*progress.invalid, Span(BEFORE_ALL, end)))
+                progress = replace(remove_horizon(plan, progress, retentions), invalid=invalid)
+
+        deadline_us = plan_first_freeze(self._snapshot, progress, retentions, now_us)
+        self.progress = replace(progress, first_freeze_us=deadline_us)
 
     def _lower_future_horizon(self, plan: Plan, retentions: Mapping[str, Retention]) -> None:
         allowed = find_reopening_range(plan, self.progress.horizon, retentions, self._context.clock.time_us())

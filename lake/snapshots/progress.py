@@ -76,6 +76,8 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         provisional: Results that include uncommitted rows, which a power loss could take back.
         failed: Results whose refresh raised `error`.
         horizon: Results before this time are frozen. For a final table, they are written.
+        first_freeze_us: When results may first be frozen (see `derived/first_freeze.py`). It is None while no input
+            row is about to expire, and for a horizon of an earlier release.
         freed_before: A step has freed keys that rows before this time would need, so its horizon cannot be lower.
         written_ahead: The windows after a final table's horizon that it wrote while the clock was ahead.
         keep_from: For every table that is read, the time from which retention must keep its rows.
@@ -105,6 +107,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     failed: Region = ()
     error: str = ""
     horizon: int = BEFORE_ALL
+    first_freeze_us: int | None = None
     freed_before: int = BEFORE_ALL
     written_ahead: Region = ()
     keep_from: dict[str, int] = {}

@@ -42,6 +42,7 @@ class ImportCounts:
         withdrawn: those of the file's own former tail that are deleted.
         expired: those that are older than their table's retention.
         uncorrected: those that are added to a corrected period, by a description of the correction.
+        frozen_tables: the tables of jobs that miss some of the readings, because retention has frozen their results.
     """
 
     import_id: int = 0
@@ -57,6 +58,7 @@ class ImportCounts:
     withdrawn: int = 0
     expired: Counter[str] = field(default_factory=Counter)
     uncorrected: Counter[str] = field(default_factory=Counter)
+    frozen_tables: list[str] = field(default_factory=list)
     devices: set[str] = field(default_factory=set)
 
     @property
@@ -66,7 +68,13 @@ class ImportCounts:
     def format_warnings(self, *, has_commands: bool = True) -> list[str]:
         """Without `has_commands`, the advice about live readings with other values is left out."""
         live = self.live if has_commands else LiveOverlap(unchecked=self.live.unchecked)
-        return [*live.format_warnings(self.import_id), *format_missed_corrections(self.uncorrected)]
+        warnings = [*live.format_warnings(self.import_id), *format_missed_corrections(self.uncorrected)]
+        if self.frozen_tables:
+            warnings.append(
+                f"warning: the oldest of these readings will be missing from {', '.join(self.frozen_tables)}, because "
+                "retention has frozen the results of their period"
+            )
+        return warnings
 
 
 def stage_file(

@@ -140,6 +140,7 @@ class Importer:
                 else:
                     self._compare(planned, counts, may_replace=overlap == "replace", only_new=overlap == "only-new")
                 counts.uncorrected = self._live.count_missed_corrections(import_id)
+                counts.frozen_tables = self._live.list_frozen_tables(import_id)
                 if counts.live.skipped or counts.live.outranked or counts.live.others:
                     finished = msgspec.structs.replace(finished, overlaps_live=True)
                 added = counts.readings - counts.withdrawn

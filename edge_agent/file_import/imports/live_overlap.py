@@ -146,6 +146,14 @@ class LiveComparison:
                     )
         return missed
 
+    def list_frozen_tables(self, import_id: int) -> list[str]:
+        """Return the tables of jobs that will miss some of the import's queued rows."""
+        first_us = {}
+        for stream in (READINGS, READINGS_TEXT):
+            if queued := self._rows.find("queued", import_id=import_id, stream=stream):
+                first_us[stream] = min(block.first for block in queued)
+        return self._query_lake(lambda lake: lake.list_frozen_tables(first_us), []) if first_us else []
+
     def has_lost_rows(self, import_id: int) -> bool:
         """Return True if an import has skipped rows whose live readings were deleted since, other than by retention."""
         for stream in (READINGS, READINGS_TEXT):

@@ -483,6 +483,7 @@ class Rerun:
             share.progress,
             refreshed_us=self._clock.time_us(),
             keep_from=find_keep_from(source.plan, share.progress.horizon, read_retentions(store, source.plan.tables)),
+            first_freeze_us=live.first_freeze_us,
             freed_before=live.freed_before,
             incomplete=live.incomplete,
             ignored=live.ignored,

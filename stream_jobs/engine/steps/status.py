@@ -32,6 +32,7 @@ def describe_step_refresh(key: Sequence[str], *, is_batch: bool) -> str:
 def combine_progress(items: Sequence[Progress]) -> Progress:
     """Return one progress for several slots, which leaves none of their work undone."""
     earliest = min(items, key=lambda item: item.horizon)
+    deadlines = [item.first_freeze_us for item in items if item.first_freeze_us is not None]
     return Progress(
         definition=items[0].definition if len({item.definition for item in items}) == 1 else "",
         readings=tuple(dict.fromkeys(column for item in items for column in item.readings)),
@@ -39,6 +40,7 @@ def combine_progress(items: Sequence[Progress]) -> Progress:
         provisional=merge_spans(span for item in items for span in item.provisional),
         error=max(item.error for item in items),
         horizon=earliest.horizon,
+        first_freeze_us=min(deadlines, default=None),
         freed_before=max(item.freed_before for item in items),
         keep_from=earliest.keep_from,
         excluded_before=max(item.excluded_before for item in items),

@@ -21,6 +21,7 @@ from edgewater.errors import RejectError
 from edgewater.protocol.streams import DEAD_LETTERS
 from edgewater.system.clock import Clock
 from lake.commits import Commits
+from lake.derived.first_freeze import may_be_premature, may_freeze, plan_first_freeze
 from lake.derived.frozen_results import find_excluded_before
 from lake.derived.horizons import find_keep_from, find_lost_horizon
 from lake.derived.readers import is_input_backfilling
@@ -37,7 +38,7 @@ from .checkpoint_budget import CheckpointBudget
 from .definitions import build_earlier_input
 from .ended_keys import find_ended_keys
 from .feeding import Feeder, Part, Timing, find_unread_region
-from .frozen_states import lower_future_horizon, note_unapplied_changes
+from .frozen_states import lower_future_horizon, note_unapplied_changes, review_premature_horizon
 from .history import UNKNOWN, History
 from .idle_keys import IdleKeys
 from .input_changes import InputChanges, add_ignored
@@ -106,6 +107,7 @@ class StepShare:
         self._kept_rows: KeptRows | None = None
         self._prepared_horizon = BEFORE_ALL
         self._swept_horizon = BEFORE_ALL
+        self._first_freeze_look: object = None
         self._fed_s = clock.monotonic_s()
         self._budget = CheckpointBudget(clock, len(slots), has_codec=step.has_codec)
         self.uncommitted = UncommittedResults(lake, step.id, commit_delay_max_s)
@@ -149,7 +151,8 @@ class StepShare:
         changes = self._plan_changes(source, report)
         counted_slots = self._count_backfill(source, report.part)
 
-        if horizons:
+        self._plan_first_freeze(source.snapshot, retentions, horizons, now_us)
+        if horizons and may_freeze(self._progress, now_us):
             self._move_horizon(source, horizons[0])
         if self._progress.horizon > before.horizon:
             excluded_before = find_excluded_before(source.slicer, self._progress.excluded_before, retentions)
@@ -289,10 +292,7 @@ class StepShare:
         is_first = self._changes.is_first_pass
         self._progress = note_unapplied_changes(source, self._progress, retentions)
         changed, self._progress = self._changes.collect(source, self._progress)
-        if lowered := lower_future_horizon(
-            source.plan, self._progress, retentions, self.histories, self._clock.time_us()
-        ):
-            self._progress = lowered
+        if self._lower_horizon(source, retentions):
             changed = EVERYTHING
             source.has_few_new_rows = False
             self._changes.recent_rows.clear()
@@ -333,6 +333,25 @@ class StepShare:
         return failed | list_result_keys(source, Span(start_us, AFTER_ALL))
 
     # Retention
+
+    def _lower_horizon(self, source: StepInput, retentions: Mapping[str, Retention]) -> bool:
+        """Take back a horizon of an earlier release or of a wrong clock. Return True if it has moved."""
+        progress = self._progress
+        now_us = self._clock.time_us()
+        if may_be_premature(progress, retentions):
+            self._progress = review_premature_horizon(source, progress, retentions, self.histories, now_us)
+        if lowered := lower_future_horizon(source.plan, self._progress, retentions, self.histories, now_us):
+            self._progress = lowered
+        return self._progress.horizon < progress.horizon
+
+    def _plan_first_freeze(
+        self, snapshot: InternalSnapshot, retentions: Mapping[str, Retention], horizons: tuple[int, ...], now_us: int
+    ) -> None:
+        look = snapshot.transaction, horizons[:1]  # Passes are far more frequent than commits.
+        if look != self._first_freeze_look:
+            self._first_freeze_look = look
+            deadline_us = plan_first_freeze(snapshot, self._progress, retentions, now_us)
+            self._progress = replace(self._progress, first_freeze_us=deadline_us)
 
     def _skip_expired(self, snapshot: InternalSnapshot, horizon: int, changed: Region) -> list[Span]:
         """Move the horizon past rows that retention has deleted without waiting. Return the rows to count again."""
@@ -500,6 +519,7 @@ def _extract_facts(progress: Progress) -> tuple[object, ...]:
     return (
         progress.definition,
         progress.horizon,
+        progress.first_freeze_us,
         progress.keep_from,
         progress.ignored,
         progress.applied_from,

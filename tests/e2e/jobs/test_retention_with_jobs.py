@@ -44,7 +44,7 @@ def test_job_that_starts_slowly_gets_all_history_and_keeps_it_through_refused_ed
 
     def append_days(*days: int) -> None:
         times = [datetime.now(UTC) - timedelta(days=day) for day in days]
-        rows = [{"device": "a", "ts": ts, "name": "kwh", "value": 1.0} for ts in times]
+        rows = [{"device": "a", "ts": ts, "received_at": ts, "name": "kwh", "value": 1.0} for ts in times]
         with edgewater.open(directory / "lake", create=True) as lake, lake.transaction() as change:
             change.append("readings", pa.Table.from_pylist(rows))
 

@@ -143,7 +143,9 @@ class StepHarness:
     def make_rows(self, *minutes: float, device: str = "a", **values: Any) -> list[dict[str, Any]]:
         self._seq += 1
         common = {"device": device, "epoch": 1, "seq": self._seq, "name": "t", "value": 1.0, **values}
-        return [{"ts": FIRST + timedelta(minutes=at), "row": row, **common} for row, at in enumerate(minutes)]
+        # Old rows that had just been received would delay the first freeze.
+        times = [FIRST + timedelta(minutes=at) for at in minutes]
+        return [{"ts": ts, "received_at": ts, "row": row, **common} for row, ts in enumerate(times)]
 
     def send(self, *minutes: float, **values: Any) -> None:
         self.commit(self.make_rows(*minutes, **values))

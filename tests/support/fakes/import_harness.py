@@ -271,6 +271,9 @@ class MemoryImportHarness(ImportHarness):
     def check_deletable(self, ranges: Sequence[RowRange]) -> None:
         """Nothing expires."""
 
+    def list_frozen_tables(self, first_us: Mapping[str, int]) -> list[str]:
+        return []
+
     def list_unreachable_tables(self) -> list[str]:
         return []
 
