@@ -200,7 +200,7 @@ def _ingest(world: World, *rows: tuple[str, int, float]) -> None:
     """Write readings that are given as (device, hours before now, value)."""
     now_us = SystemClock().time_us()
     columns = [{"device": row[0], "ts": now_us - row[1] * 3_600_000_000, "name": "a", "value": row[2]} for row in rows]
-    ingest(world.lake, pa.Table.from_pylist(columns, READINGS))
+    ingest(world.lake, pa.Table.from_pylist([row | {"received_at": row["ts"]} for row in columns], READINGS))
 
 
 def _refresh(world: World, retention_s: dict[str, int] | None = None) -> None:

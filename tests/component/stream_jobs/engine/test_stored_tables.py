@@ -308,7 +308,7 @@ def test_table_over_the_view_latest_follows_new_and_late_rows(world):
 def test_query_over_wide_goes_on_when_the_last_row_of_a_renamed_reading_has_expired(world):
     world.retention_s["readings"] = 86_400
     world.start("SELECT ts AS start, coalesce(temperature, temp) AS total FROM wide")
-    world.write((FIRST, 1), name="temp", epoch=1, seq=1, row=0)
+    world.write((FIRST, 1), name="temp", epoch=1, seq=1, row=0, received_at=FIRST)
     world.write((FIRST + 40 * HOUR, 2), name="temperature", epoch=1, seq=1, row=0)
     world.expire()
     assert world.totals() == [1, 2]
