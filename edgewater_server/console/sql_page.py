@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from edgewater.errors import RejectError, quote_value
 from lake.query.statement import remove_semicolons
 from lake.snapshots.internal_snapshot import InternalSnapshot
+from lake.views.query_lint import lint_unix_times
 
 from .dashboards.document import Dashboard
 from .dashboards.fleet import FleetReader
@@ -18,7 +19,7 @@ from .dashboards.view import parse_view
 from .device_data.device_history import choose_step, round_range
 from .sql.download_file import CSV_MEDIA_TYPE, Download, parse_style
 from .sql.excel_download import MEDIA_TYPE, query_to_excel
-from .sql.query_api import check_query, preview_query, query_to_csv
+from .sql.query_api import check_query, is_valid_query, preview_query, query_to_csv
 
 _DEFAULTS = Dashboard(version=1, name="SQL")
 _SORT = re.compile(r"(asc|desc):([1-9][0-9]{0,5})")
@@ -55,6 +56,9 @@ class SqlPage:
 
         if binding.note:
             preview["note"] = f"{binding.note} {preview.get('note', '')}".strip()
+        preview["warnings"] = lint_unix_times(
+            query.sql, query.snapshot.timezone, lambda probe: is_valid_query(query.snapshot, probe, binding.parameters)
+        )
         return {**preview, **binding.description, "sql": sql, "parameters": list(binding.parameters)}
 
     def write_csv(self, query: PageQuery) -> Download:

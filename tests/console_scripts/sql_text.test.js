@@ -1,12 +1,23 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { listCompletions } from "../../edgewater_server/console/static/pages/sql/completions.js";
-import { cycleSort, makeTimeFormat, quoteName } from "../../edgewater_server/console/static/pages/sql/text.js";
+import {
+  cycleSort,
+  makeTimeFormat,
+  quoteName,
+  splitAtCarets,
+} from "../../edgewater_server/console/static/pages/sql/text.js";
 
 const TABLES = {
   tables: [
     { name: "tariffs", columns: ["price", "ts"] },
     { name: "wide", columns: ["ts", "Zähler"] },
+    { name: "devices", columns: ["device"] },
+  ],
+  functions: ["avg", "substr", "sum", "time_bucket"],
+  macros: [
+    { name: "time_in_state", is_table: true },
+    { name: "approx_percentile", is_table: false },
   ],
   reserved_words: ["select"],
 };
@@ -34,10 +45,39 @@ test("clicks on a column sort upwards, downwards, and as the query does", () => 
 });
 
 test("the columns of the query's tables are offered first, and in quotes after a quote", () => {
-  assert.deepEqual(complete("SELECT ", "t", " FROM wide").slice(0, 4), ["ts", '"Zähler"', "tariffs", "wide"]);
+  assert.deepEqual(complete("SELECT ", "t", " FROM wide").slice(0, 2), ["ts", '"Zähler"']);
   assert.ok(complete("SELECT ", '"t').includes('"ts"'));
   assert.ok(complete("SELECT $", "f").includes("from"));
   assert.ok(complete("SELECT ", "$").includes("$from"));
+});
+
+test("tables come first only where a table belongs, and columns and functions elsewhere", () => {
+  for (const [before, prefix, expected] of [
+    ["SELECT ", "av", "avg"],
+    ["SELECT ", "su", "sum"],
+    ["SELECT ", "app", "approx_percentile"],
+    ["SELECT ", "tim", "time_bucket"],
+    ["SELECT ts, ", "dev", "device"],
+    ["FROM wide ORDER BY ts, ", "dev", "device"],
+    ["FROM wide JOIN tariffs USING (ts, ", "dev", "device"],
+    ["SELECT extract(hour FROM ", "dev", "device"],
+    ["SELECT 1 IS DISTINCT FROM ", "dev", "device"],
+    ["SELECT 'from', ", "dev", "device"],
+    ["FROM ", "tim", "time_in_state"],
+    ["SELECT ts from -- which?\n", "dev", "devices"],
+    ["FROM wide, ", "dev", "devices"],
+    ["FROM wide JOIN ", "dev", "devices"],
+    ["FROM time_in_state(", "dev", "devices"],
+  ]) {
+    const first = complete(before, prefix).find((value) => value.startsWith(prefix));
+    assert.equal(first, expected, before + prefix);
+  }
+});
+
+test("an error is split around the line that its carets point at", () => {
+  const parts = { before: "failed\n\n", excerpt: "LINE 1: 2 ^ x\n            ", carets: "^", after: "hint" };
+  assert.deepEqual(splitAtCarets(`${parts.before}${parts.excerpt}^\nhint`), parts);
+  assert.equal(splitAtCarets("no operator ^"), null);
 });
 
 test("nothing is offered in a string, a comment or a number, or for a closing quote", () => {

@@ -1,10 +1,12 @@
-"""List the tables and views for the SQL page, in the order in which people look for them."""
+"""List the tables and views for the SQL page, in the order in which people look for them, and the functions."""
 
 from typing import Any
 
 from edgewater_server.console.network_sql import MEMORY_BYTES, TIMEOUT_S
 from lake.query.limits import QueryLimits
-from lake.query.syntax.sql_parser import list_reserved_words
+from lake.query.macros.definitions import MACRO_NAMES
+from lake.query.syntax.sql_parser import list_function_names, list_reserved_words
+from lake.query.syntax.table_functions import ALLOWED_TABLE_FUNCTIONS, TABLELESS_FUNCTIONS
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.views.table_listing import list_tables
 
@@ -31,5 +33,7 @@ def describe_tables_for_page(snapshot: InternalSnapshot) -> dict[str, Any]:
             for table in tables
         ],
         "reserved_words": list_reserved_words(),
+        "functions": sorted({*list_function_names(), *TABLELESS_FUNCTIONS}),
+        "macros": [{"name": name, "is_table": name in ALLOWED_TABLE_FUNCTIONS} for name in MACRO_NAMES],
         "is_empty": not snapshot.tables,
     }

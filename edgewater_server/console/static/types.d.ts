@@ -309,6 +309,7 @@ declare namespace Api {
     /** The arrays and bytes by "row:column". */
     large_values: Record<string, LargeValue>;
     large_values_left_out: number;
+    warnings: string[];
     seconds: number;
     transaction: number;
     /** The query that ran, with the order that was asked for. */
@@ -339,6 +340,8 @@ declare namespace Api {
   interface Tables {
     tables: ListedTable[];
     reserved_words: string[];
+    functions: string[];
+    macros: { name: string; is_table: boolean }[];
     is_empty: boolean;
   }
 

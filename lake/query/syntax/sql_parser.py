@@ -49,6 +49,16 @@ def list_reserved_words() -> list[str]:
     return list(_ask_parser(sql, [])[0])
 
 
+@lru_cache(1)
+def list_function_names() -> tuple[str, ...]:
+    """Return the functions that people call in expressions. Operators, collations and internal ones are left out."""
+    sql = """SELECT list(DISTINCT function_name) FROM duckdb_functions()
+        WHERE schema_name = 'main' AND function_type IN ('scalar', 'aggregate', 'window', 'macro')
+            AND function_name ~ '[a-z][a-z0-9_]*' AND function_name !~ '(icu|collate)_.*'"""
+    # These are part of the grammar, so the catalog lacks them.
+    return tuple(sorted({*_ask_parser(sql, [])[0], "coalesce", "extract", "ifnull", "try_cast"}))
+
+
 def name_sql_types(schema: pa.Schema) -> dict[str, str]:
     """Return the SQL type of each column of an Arrow schema."""
     with open_shared_cursor("parser", lambda: duckdb.connect(":memory:")) as connection:

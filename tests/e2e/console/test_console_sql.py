@@ -92,6 +92,16 @@ def test_editor_highlights_and_completes_without_breaking_the_policy(browser, st
         press(browser, "Tab")
         wait_for_query(browser, f"SELECT {completed}")
 
+    for start, typed, completed in (
+        ("SELECT", "av", "avg"),
+        ("SELECT ts,", "dev", "device"),
+        ("FROM", "resa", "resample"),
+    ):
+        type_query(browser, f"{start} {typed}")
+        browser.until(f"{HAS_COMPLETIONS} && {EDITOR}.completer.completions.filterText === '{typed}'")
+        press(browser, "Tab")
+        wait_for_query(browser, f"{start} {completed}")
+
     type_query(browser, "FROM read")
     browser.until(HAS_COMPLETIONS)
     press(browser, "Enter")
@@ -158,6 +168,15 @@ def test_queries_outlast_a_session_but_not_signing_out_and_other_users_do_not_ge
     assert browser.value("localStorage.length") == 0
 
 
+def save_panel(browser, dashboard, view=None):
+    choose(browser, "#answer", "Save as a panel")
+    browser.until("$('#save-panel [name=name]') !== null")
+    browser.value(f"typeInto('#save-panel [name=name]', '{dashboard}')")
+    if view:
+        choose(browser, "#save-panel", view)
+    click(browser, "#save-panel .main")
+
+
 def test_query_with_parameters_follows_the_pickers_into_its_download_and_becomes_a_panel(browser, stack, tmp_path):
     browser.ask("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
     run_link(browser, stack, "SELECT count(*) FROM readings WHERE ts >= $from AND ts < $to AND device IN $devices")
@@ -172,11 +191,19 @@ def test_query_with_parameters_follows_the_pickers_into_its_download_and_becomes
 
     choose(browser, "#answer", "CSV")
     assert wait_for_download(tmp_path, "result.csv").read_text("utf-8-sig").split()[1] == "3"
-    choose(browser, "#answer", "Save as a panel")
-    browser.until("$('#save-panel [name=name]') !== null")
-    browser.value("typeInto('#save-panel [name=name]', 'Counts')")
-    click(browser, "#save-panel .main")
-    wait_for_text(browser, "#board td", "5")
+    browser.value(f"void {EDITOR}.setValue({EDITOR}.getValue().replace('count(*)', '100 + count(*)'))")
+    save_panel(browser, "Counts")
+    wait_for_text(browser, "#board td", "103")
+
+    # The dashboard itself has the range and the devices, not only its link.
+    browser.open(browser.value("location.href.split('&')[0]"), width=LAPTOP[0], height=LAPTOP[1])
+    wait_for_text(browser, "#board td", "103")
+
+
+def test_unix_time_without_a_zone_gets_a_warning_outside_utc(browser, stack, monkeypatch):
+    monkeypatch.setattr(stack.console, "timezone", "Europe/Berlin")
+    run_link(browser, stack, "SELECT epoch_ms(5)")
+    wait_for_text(browser, "#answer .notice", "write to_timestamp")
 
 
 @pytest.mark.extended
@@ -201,6 +228,25 @@ def test_meters_get_a_line_each_and_categories_get_bars(browser, stack):
     run_link(browser, stack, f"SELECT 'a', meter_number, sum(value) {rows} GROUP BY ALL ORDER BY ALL", chart="")
     assert list_texts(browser, "#answer .bars li > bdi") == ["a 7", "a 8"]
     assert list_texts(browser, "#answer .bars .digits") == ["12", "16"]
+
+    run_link(browser, stack, f"SELECT year(ts), month(ts) AS month, sum(value) {rows} GROUP BY ALL", chart="")
+    assert list_texts(browser, "#answer .bars li > bdi") == ["1970 1"]
+    save_panel(browser, "Months", "Chart")
+    wait_for_text(browser, "#board .bars li > bdi", "1970 1")
+    assert list_texts(browser, "#board .bars .digits") == ["28"]
+
+
+def test_carets_of_an_error_are_below_the_mistake_and_in_view_on_a_phone(browser, stack):
+    run_link(browser, stack, "SELECT ts, device, name, value, value + 1, vaule FROM readings", PHONE)
+    word, carets, box = browser.value("""(() => {
+        const box = $('#answer .excerpt'), word = new Range(), start = box.firstChild.data.indexOf('vaule');
+        word.setStart(box.firstChild, start);
+        word.setEnd(box.firstChild, start + 5);
+        return [word, box.lastChild, box].map((item) => item.getBoundingClientRect().toJSON());
+    })()""")
+    assert carets["left"] == pytest.approx(word["left"], abs=1)
+    assert 0 < carets["top"] - word["top"] < 2 * word["height"]
+    assert box["left"] <= carets["left"] < carets["right"] <= box["right"] <= PHONE[0]
 
 
 @pytest.mark.extended

@@ -124,6 +124,35 @@ def test_chart_has_a_line_for_each_numeric_key_and_draws_other_whole_numbers(pag
 
 
 @pytest.mark.parametrize(
+    ("columns", "labels"),
+    [
+        ("hour(ts) AS hour, 'oven', avg(n)", [0]),
+        ("avg(n), hour(ts), extract(year FROM ts), dayofweek(ts) AS day_of_week", [1, 2, 3]),
+        ("year(ts) AS y, month(ts) AS m, count(*), avg(n)", [0, 1]),
+        ("n::TEXT, count(*) AS hours, 40 + max(n) AS month, avg(n)", []),
+        ("'oven', n // 2 AS stops, n / 2, n", []),
+    ],
+    ids=["hour", "last and unnamed", "year and month by any name", "amounts", "rows stay alike"],
+)
+def test_parts_of_a_time_label_the_bars_and_amounts_do_not(page, columns, labels):
+    rows = "SELECT range AS n, TIMESTAMP '2026-11-01' + to_hours(500 * range) AS ts FROM range(6)"
+    answer = ask(page, f"SELECT {columns} FROM ({rows}) GROUP BY ALL")
+    assert [index for index, column in enumerate(answer["columns"]) if column["is_key"]] == labels
+
+
+def test_unix_time_without_a_zone_gets_a_warning_outside_utc(page, tmp_path):
+    lake.open(tmp_path / "lake", create=True).close()
+    console = ConsoleApp(StatusPoller(tmp_path))
+    console.timezone = "Europe/Berlin"
+    berlin = TestClient(console.app, base_url="http://127.0.0.1")
+
+    (warning,) = ask(berlin, "SELECT epoch_ms(5), $from; -- a number")["warnings"]
+    assert "write to_timestamp(number / 1e3)" in warning
+    assert ask(berlin, "SELECT epoch_ms($from)")["warnings"] == []
+    assert ask(page, "SELECT epoch_ms(5)")["warnings"] == []
+
+
+@pytest.mark.parametrize(
     ("typed", "meant"), [("wdie", "wide"), ("dubled", "doubled"), *as_extended(("lastest", "latest"))]
 )
 def test_unknown_table_gets_the_views_in_its_hint_and_no_internal_tables(page, typed, meant):

@@ -8,12 +8,13 @@ import { html, useLayoutEffect, useRef, useState } from "../../shared/preact.js"
 import { useUser } from "../../shared/status.js";
 import { StoredQueries } from "../../shared/stored_queries.js";
 import { configuredZone, zone } from "../../shared/time.js";
-import { Button, Choice, ErrorNotice, handleSubmit } from "../../shared/widgets.js";
+import { Button, Choice, handleSubmit } from "../../shared/widgets.js";
 import { insertWord } from "./ace_editor.js";
 import { Editor } from "./editor.js";
 import { EXAMPLES } from "./examples.js";
 import { HistoryDialog } from "./history.js";
 import { ParameterPickers, toParams, useChoices } from "./parameters.js";
+import { QueryError } from "./query_error.js";
 import { QueryText } from "./query_text.js";
 import { QueryResult } from "./result.js";
 import { TableList } from "./table_list.js";
@@ -41,7 +42,7 @@ function useResult(query) {
     const order = sort && { sort: `${sort.isDescending ? "desc" : "asc"}:${sort.column + 1}` };
     settle(whileLoading(post("ask", { sql }, { zone, ...toParams(choices), ...order }))).then(({ data, error }) => {
       if (isCurrent) {
-        setOutcome({ data: data && { ...data, sort, selection: choices.selection }, error });
+        setOutcome({ data: data && { ...data, typedSql: sql, sort, selection: choices.selection }, error });
       }
     });
     return () => {
@@ -79,6 +80,9 @@ function Workspace({ user }) {
   };
   const sortBy = (/** @type {number} */ column) => setQuery(query && { ...query, sort: cycleSort(query.sort, column) });
   const insert = (/** @type {string} */ word) => editor.current && insertWord(editor.current, word);
+  const answer = html`
+    <${QueryResult} result=${result} text=${text} isLakeEmpty=${tables.data?.is_empty} onSort=${sortBy} />
+  `;
   const history = html`
     <${HistoryDialog} stored=${stored} onChoose=${runOther} onClose=${() => setShowsHistory(false)} />
   `;
@@ -96,8 +100,8 @@ function Workspace({ user }) {
           </form>
         </section>
         <section id="answer">
-          <${ErrorNotice} error=${error} />
-          ${result && html`<${QueryResult} result=${result} isLakeEmpty=${tables.data?.is_empty} onSort=${sortBy} />`}
+          ${error && html`<${QueryError} error=${error} />`}
+          ${result && answer}
           ${!result && !error && html`<p class="soft">${query ? "Running" : text.reasonToWait}</p>`}
         </section>
       </div>

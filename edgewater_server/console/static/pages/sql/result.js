@@ -20,10 +20,11 @@ import { SavePanelDialog } from "./save_panel.js";
 import { makeTimeFormat } from "./text.js";
 import { ValueCell } from "./value_cell.js";
 
+/** @import { Store } from "../../shared/store.js" */
 /** @import { Column } from "../../shared/table.js" */
 /** @import { Selection } from "../dashboard/data.js" */
 /** @import { Sort } from "./text.js" */
-/** @typedef {Api.PageResult & { sort: Sort | null, selection: Selection }} Result */
+/** @typedef {Api.PageResult & { typedSql: string, sort: Sort | null, selection: Selection }} Result */
 
 const DOWNLOADS = { xlsx: "Excel", csv: "CSV" };
 const VIEWS = [
@@ -163,9 +164,9 @@ function DownloadButton({ result, extension, onFinished, children }) {
   return html`<${Button} disabled=${isBusy} onClick=${save}>${children}<//>`;
 }
 
-/** @param {{ result: Result, isLakeEmpty: boolean, onSort: (column: number) => void }} props */
+/** @param {{ result: Result, text: Store<string>, isLakeEmpty: boolean, onSort: (column: number) => void }} props */
 export function QueryResult(props) {
-  const { result } = props;
+  const { result, text } = props;
   const [downloadError, setDownloadError] = useState(/** @type {Error | undefined} */ (undefined));
   const [isSaving, setSaving] = useState(false);
   const drawing = chooseDrawing(result);
@@ -177,8 +178,10 @@ export function QueryResult(props) {
       <${DownloadButton} result=${result} extension=${extension} onFinished=${setDownloadError}>${name}<//>
     `,
   );
+  // The result's own query also has the order that was chosen by a click on a column.
+  const panelSql = text.value === result.typedSql ? result.sql : text.value;
   const dialog = html`
-    <${SavePanelDialog} sql=${result.sql} firstView=${view} onClose=${() => setSaving(false)} />
+    <${SavePanelDialog} sql=${panelSql} firstView=${view} onClose=${() => setSaving(false)} />
   `;
   return html`
     <div class="bar">
@@ -191,7 +194,7 @@ export function QueryResult(props) {
       </div>
     </div>
     <${ErrorNotice} error=${downloadError} />
-    <${Warnings} sentences=${result.note ? [result.note] : []} />
+    <${Warnings} sentences=${[...(result.note ? [result.note] : []), ...result.warnings]} />
     <${{ table: ResultTable, chart: ResultChart, bars: ResultBars }[view]} ...${props} />
     ${isSaving && dialog}
   `;

@@ -1,12 +1,51 @@
 // The dialog that adds a query to a dashboard.
 
 import { get, submit } from "../../shared/api.js";
-import { NEW_DASHBOARD } from "../../shared/dashboard_documents.js";
+import { NEW_DASHBOARD, SAVED_RANGES } from "../../shared/dashboard_documents.js";
 import { getDefaultSize, makeDashboardId, PANELS_MAX, SQL_VIEWS } from "../../shared/dashboard_editing.js";
 import { settle, useRequest } from "../../shared/hooks.js";
 import { html, useState } from "../../shared/preact.js";
-import { getDashboardUrl } from "../../shared/url.js";
+import { buildUrl } from "../../shared/url.js";
 import { Button, Choice, Dialog, ErrorNotice, Field, handleSubmit, handleValue } from "../../shared/widgets.js";
+import { useChoices } from "./parameters.js";
+
+/** @import { Choices } from "./parameters.js" */
+
+/** The limits of `last_s` in `dashboards/document.py`. */
+const [LENGTH_MIN_S, LENGTH_MAX_S] = [60, 3660 * 86400];
+
+/**
+ * Return a dashboard that opens on the chosen range and devices. Fixed dates cannot be saved.
+ * @param {string} name
+ * @param {Choices} choices
+ * @returns {Api.Dashboard}
+ */
+function createDashboard(name, { range, selection }) {
+  const dashboard = { ...NEW_DASHBOARD, name, ...selection };
+  if (range && "last" in range) {
+    return { ...dashboard, last_s: Math.min(Math.max(Math.round(range.last), LENGTH_MIN_S), LENGTH_MAX_S) };
+  }
+  const text = JSON.stringify(range);
+  return { ...dashboard, range: Object.keys(SAVED_RANGES).find((key) => JSON.stringify(SAVED_RANGES[key]) === text) };
+}
+
+/**
+ * Return what the user must know about the range and the devices of the saved panel.
+ * @param {Choices} choices
+ * @param {boolean} isNew
+ */
+function explainChoices({ range, selection }, isNew) {
+  if (!range && !Object.keys(selection).length) {
+    return "To follow the dashboard's time range and devices, use $from, $to and $devices there.";
+  }
+  if (!isNew) {
+    return "The dashboard opens with your choices this time, and keeps its own time range and devices.";
+  }
+  if (range && "from" in range) {
+    return "Fixed dates are not saved. The dashboard opens on them this time, and later on the last 24 hours.";
+  }
+  return "The dashboard opens on the time range and the devices that you have chosen.";
+}
 
 /** Return a function that adds a panel. If it is called again after a lost answer, it adds no second one. */
 function makePanelAdder() {
@@ -16,13 +55,13 @@ function makePanelAdder() {
 
   /**
    * @param {Api.Panel} panel
-   * @param {string} id The dashboard, or "" for a new one with the name `name`.
-   * @param {string} name
+   * @param {string} id The dashboard, or "" to create `created`.
+   * @param {Api.Dashboard} created
    * @returns {Promise<Api.StoredDashboard>}
    */
-  async function addPanel(panel, id, name) {
+  async function addPanel(panel, id, created) {
     if (!id) {
-      return submit("save-dashboard", { new_id: newId, dashboard: { ...NEW_DASHBOARD, name, panels: [panel] } });
+      return submit("save-dashboard", { new_id: newId, dashboard: { ...created, panels: [panel] } });
     }
     /** @type {Api.StoredDashboard} */
     const stored = original?.id === id ? original : await get("dashboard", { id });
@@ -43,6 +82,7 @@ export function SavePanelDialog({ sql, firstView, onClose }) {
   /** @type {() => Promise<{ dashboards: Api.ListedDashboard[] }>} */
   const load = () => get("dashboards");
   const list = useRequest(load, []);
+  const choices = useChoices(sql);
   const [addPanel] = useState(makePanelAdder);
   const [id, setId] = useState("");
   const [show, setShow] = useState(firstView);
@@ -50,9 +90,11 @@ export function SavePanelDialog({ sql, firstView, onClose }) {
   const [error, setError] = useState(/** @type {Error | undefined} */ (undefined));
   const save = handleSubmit(async ({ title, name }) => {
     setSaving(true);
-    const outcome = await settle(addPanel({ kind: "sql", title, sql, show, ...getDefaultSize("sql", show) }, id, name));
+    /** @type {Api.Panel} */
+    const panel = { kind: "sql", title, sql, show, ...getDefaultSize("sql", show) };
+    const outcome = await settle(addPanel(panel, id, createDashboard(name, choices)));
     if (outcome.data) {
-      location.assign(getDashboardUrl(outcome.data.id));
+      location.assign(buildUrl("dashboard.html", { id: outcome.data.id, ...choices.range, ...choices.selection }));
     } else {
       setSaving(false);
       setError(outcome.error);
@@ -75,7 +117,7 @@ export function SavePanelDialog({ sql, firstView, onClose }) {
           <select onChange=${handleValue(setId)}><option value="">A new dashboard</option>${options}</select>
         </label>
         ${!id && nameField}
-        <p class="soft small">To follow the dashboard's time range and devices, use $from, $to and $devices there.</p>
+        <p class="soft small">${explainChoices(choices, !id)}</p>
         <${ErrorNotice} error=${error ?? list.error} />
         <div class="bar">
           <${Button} class="end" onClick=${onClose}>Cancel<//>

@@ -63,3 +63,16 @@ export function makeTimeFormat(texts, zone) {
     return time ? shorten(time, length) : text;
   };
 }
+
+/**
+ * Split an error message around a line of the query and the carets below it. Return null if it has none.
+ * @param {string} message
+ */
+export function splitAtCarets(message) {
+  const match = /^(.*\n *)(\^+) *(?:\n|$)/m.exec(message);
+  if (!match) {
+    return null;
+  }
+  const [whole, excerpt, carets] = match;
+  return { before: message.slice(0, match.index), excerpt, carets, after: message.slice(match.index + whole.length) };
+}

@@ -136,7 +136,9 @@ export function SqlPanel({ panel: { show, devices }, result, answer, onZoom }) {
   if ((show === "chart" && result.chart.plots.length) || (show === "bars" && isOneSeriesOverTime(result))) {
     return html`<${ChartView} result=${result} notes=${notes} isBars=${show === "bars"} onZoom=${onZoom} />`;
   }
-  if (show === "bars" && result.columns.some(({ number }) => number)) {
+  // As on the SQL page, a chart by hour or by month has bars.
+  const hasLabels = result.columns.some((column) => column.is_key) && !result.columns.some((column) => column.is_time);
+  if ((show === "bars" || (show === "chart" && hasLabels)) && result.columns.some(({ number }) => number)) {
     return html`<${RowsBody} result=${result} notes=${notes}><${Bars} result=${result} /><//>`;
   }
   const reasons = {
