@@ -87,15 +87,15 @@ def _parse_exact(raw: float | str, name: str, where: str) -> Fraction | None:
         return Fraction(raw) if abs(raw) < _NUMBER_MAX else None  # The comparison is also false for NaN and infinity.
 
     quantity = split_quantity(raw)
+    if quantity is not None and not quantity[1]:
+        return quantity[0]
+    if get_units(name) == _USUAL_TIME_UNITS:
+        seconds = match_duration(raw, where)
+        return None if seconds is None else seconds * (1000 if name.endswith("_ms") else 1)
     if quantity is None:
         return None
 
     number, unit = quantity
-    if not unit:
-        return number
-    if get_units(name) == _USUAL_TIME_UNITS:
-        seconds = match_duration(raw, where)
-        return None if seconds is None else seconds * (1000 if name.endswith("_ms") else 1)
     return number * _BYTES[unit] if unit in get_units(name) else None
 
 

@@ -14,11 +14,14 @@ from contextvars import ContextVar
 from datetime import timedelta
 from enum import Enum
 from fractions import Fraction
+from typing import NamedTuple
 
 from edgewater.errors import RejectError, SettingsError, quote_value
 
 _DIGITS = r"(?:[0-9][0-9_]{0,39}(?:\.[0-9]{0,40})?|\.[0-9]{1,40})"
 _QUANTITY = re.compile(rf"([+-]?{_DIGITS}(?:[eE][+-]?[0-9]{{1,2}})?)\s*([A-Za-z]*)")
+_PART = re.compile(rf"{_DIGITS}\s*[A-Za-z]+")
+_COMPOUND = re.compile(rf"(?:{_PART.pattern}\s*){{2,6}}")
 _SECONDS_BY_UNIT = {
     name: Fraction(seconds)
     for names, seconds in (
@@ -45,6 +48,12 @@ class Purpose(Enum):
     RETENTION = frozenset({"M", "m"})
 
 
+class _Part(NamedTuple):
+    number: Fraction
+    unit: str
+    unit_s: Fraction
+
+
 def split_quantity(text: str) -> tuple[Fraction, str] | None:
     """Return the number and the unit, which may be empty, of a text such as `1.5 h` or `256MiB`."""
     match = _QUANTITY.fullmatch(text.strip())
@@ -54,27 +63,46 @@ def split_quantity(text: str) -> tuple[Fraction, str] | None:
 def match_duration(
     text: str, where: str, purpose: Purpose = Purpose.GENERAL, default_unit: str = ""
 ) -> Fraction | None:
-    """Return the seconds of a duration such as `30d` or `1.5 hours`, or None if `text` is not one.
+    """Return the seconds of a duration such as `30d`, `1.5 hours` or `1h30m`, or None if `text` is not one.
 
     `where` names the option or setting in messages. Raise SettingsError if `purpose` refuses the unit.
     """
-    quantity = split_quantity(text)
-    if quantity is None or text.lstrip().startswith(("+", "-")):  # `--to +2h` must not mean two hours ago.
+    if text.lstrip().startswith(("+", "-")):  # `--to +2h` must not mean two hours ago.
         return None
 
-    number, unit = quantity
-    name = (unit or default_unit).lower()
-    unit_s = _SECONDS_BY_UNIT.get(name) or _SECONDS_BY_UNIT.get(name.removesuffix("s"))
-    if unit_s is None:
+    parts = _split_duration(text, default_unit)
+    if not parts:
         return None
 
-    if unit == "M" or unit in purpose.value:
-        subject = f"{where} {quote_value(text.strip())}".lstrip()
-        advice = f"write {float(number):g}min for minutes, or {float(number) * 30:g}d for months of 30 days"
-        if unit in purpose.value:
-            raise SettingsError(f"{subject} could mean minutes or months; {advice}")
-        warn_of_duration(f"{subject} is read as minutes, not as months; {advice}")
-    return number * unit_s
+    for number, unit, _ in parts:
+        if unit == "M" or unit in purpose.value:
+            subject = f"{where} {quote_value(text.strip())}".lstrip()
+            advice = f"write {float(number):g}min for minutes, or {float(number) * 30:g}d for months of 30 days"
+            if unit in purpose.value:
+                raise SettingsError(f"{subject} could mean minutes or months; {advice}")
+            warn_of_duration(f"{subject} is read as minutes, not as months; {advice}")
+    return sum((part.number * part.unit_s for part in parts), Fraction())
+
+
+def _split_duration(text: str, default_unit: str) -> list[_Part]:
+    """Return the parts of a duration, whose units get smaller, or none if `text` is not one."""
+    is_compound = split_quantity(text) is None and _COMPOUND.fullmatch(text.strip())
+    parts: list[_Part] = []
+    for part_text in _PART.findall(text) if is_compound else [text]:
+        quantity = split_quantity(part_text)
+        if quantity is None:
+            return []
+
+        number, unit = quantity
+        name = (unit or default_unit).lower()
+        unit_s = _SECONDS_BY_UNIT.get(name) or _SECONDS_BY_UNIT.get(name.removesuffix("s"))
+        if unit_s is None:
+            return []
+        # Nothing follows years, because `1y6m` means months to its writer.
+        if parts and not unit_s < parts[-1].unit_s < _SECONDS_BY_UNIT["y"]:
+            return []
+        parts.append(_Part(number, unit, unit_s))
+    return parts
 
 
 def parse_duration_seconds(

@@ -28,6 +28,7 @@ SCHEMA = arrow_schema(ALARM_TABLES[ALARMS])
 LISTED_MAX = 1000
 MOVED = "moved"
 """The `answer` of a message that was handed to other destinations after an edit of the settings."""
+_MUTE_YEARS_MAX = 1000
 _START_TIME = re.compile(r" since \d\d \S+ \d\d:\d\d\b")
 """Matches what `format_alarm_time()` writes into the text of an alarm."""
 
@@ -162,15 +163,19 @@ def acknowledge_alarm(lake: Commits, number: int, who: str, note: str = "", now:
 def mute_alarm(lake: Commits, number: int, who: str, seconds: float, now: datetime | None = None) -> None:
     """Hold back mail and chat notifications for an alarm's rule and device for `seconds`.
 
-    This replaces their earlier mutes, and 0 seconds ends those. Raise RejectError if the alarm does not exist.
+    This replaces their earlier mutes, and 0 seconds ends those. Raise RejectError if the alarm does not exist, or if
+    the time is longer than _MUTE_YEARS_MAX.
     """
+    if seconds > _MUTE_YEARS_MAX * 365 * 86_400:
+        raise RejectError(f"a mute lasts at most {_MUTE_YEARS_MAX:,} years; choose a shorter time")
+
     now = now or datetime.now(UTC)
     alarm = _read_alarm(lake, number)
     mutes = read_mutes(lake.snapshot(), now)
     rows = [alarm, *(row for row in mutes.list_rows(alarm) if row["alarm"] != number)]
 
     if seconds > 0:
-        until = now + timedelta(seconds=min(seconds, 1e9))
+        until = now + timedelta(seconds=seconds)
         # A merged column cannot become null again, so an empty text stands for nobody.
         _update_alarms(lake, rows, now, muted_until=until, muted_by=who, unmuted_by="")
     elif latest := mutes.find_latest(alarm):

@@ -21,6 +21,8 @@ NOW = datetime(2026, 1, 1, tzinfo=UTC)
         ("1w", 604_800),
         ("1.5 Hours", 5400),
         ("90min", 5400),
+        ("1h30min", 5400),
+        ("1 d 2 h 5 s", 93_605),
         ("7200000ms", 7200),
         ("3600 sec", 3600),
         ("2y", 63_072_000),
@@ -36,13 +38,15 @@ def test_duration_means_the_same_in_jobs_settings_retention_and_options(text, se
     assert parse_snapshot_selector(f"{text} ago", int(NOW.timestamp()) * 10**6) == start
 
 
-@pytest.mark.parametrize("text", ["soon", "7", "-1 d", "2 months", "1 d 2 h", "9" * 5000 + "s"])
+@pytest.mark.parametrize(
+    "text", ["soon", "7", "-1 d", "2 months", "2 h 1 d", "1h1h", "1y6m", "1h30", "1h-5m", "9" * 5000 + "s"]
+)
 def test_invalid_duration_is_rejected(text):
     with pytest.raises(RejectError, match="is not a duration"):
         parse_duration_seconds(text)
 
 
-@pytest.mark.parametrize("age", ["60m", "60 M"])
+@pytest.mark.parametrize("age", ["60m", "60 M", "1h30m"])
 def test_retention_rejects_the_unit_m(age):
     """Taking 60 months for 60 minutes would delete nearly all rows."""
     with pytest.raises(SettingsError, match="minutes or months"):

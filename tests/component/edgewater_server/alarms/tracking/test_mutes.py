@@ -142,3 +142,13 @@ def test_invalid_request_or_unmuting_without_a_mute_changes_nothing(stack):
             change(stack, "note", alarm=1, **request)
     change(stack, "mute", alarm=1, duration="0s")
     assert read_alarms(stack) == before
+
+
+def test_mute_lasts_as_long_as_it_says_or_is_refused(stack):
+    start = datetime.now(UTC)
+    change(stack, "mute", alarm=1, duration="99999d")
+    with pytest.raises(EdgewaterError, match="at most 1,000 years"):
+        change(stack, "mute", alarm=1, duration="9999y")
+
+    (row,) = stack.lake.snapshot().query(f"SELECT muted_until FROM {ALARMS}").dicts()
+    assert (row["muted_until"] - start).days == 99_999
