@@ -371,3 +371,25 @@ def test_service_has_an_attempt_until_it_has_collected_the_result_of_a_command(s
 
     site.run(0, 0)
     assert not site.service.has_attempts()
+
+
+def test_reported_since_moves_only_with_another_value(site):
+    site.start(PUMP + 'confirm = "closed"\n')
+    site.ask("off")
+    site.measure("well", "closed", 0.0)
+    since = site.view.reported_at
+    assert since is not None
+
+    site.run(60)
+    site.ask("off")
+    site.measure("well", "closed", 0.0)
+    assert (site.view.state, site.view.reported_at) == ("confirmed", since)
+
+    site.start()
+    site.run(60, 0)
+    site.measure("well", "closed", 0.0)
+    assert (site.view.state, site.view.reported_at) == ("confirmed", since)
+
+    site.measure("well", "closed", 1.0)
+    site.run(5, 0)
+    assert site.view.reported_at > since
