@@ -187,6 +187,8 @@ class NameTemplate:
         value = field(path)
         if type(value) is str and len(value) <= _FIELD_CHARACTERS_MAX:
             return value
+        if value is None:
+            raise RejectError(f"the message has no field {path}, or it is null; a name needs text or a whole number")
         if isinstance(value, bool) or not isinstance(value, (str, int)):
             raise RejectError(f"field {path} is {quote_value(value)}; a name needs text or a whole number there")
         text = str(value)

@@ -169,7 +169,7 @@ def test_invalid_payload_is_rejected_with_its_reason(payload: bytes, word: str) 
 
 def test_message_without_a_valid_device_name_is_rejected_with_its_reason() -> None:
     assert "has 3 levels" in reason('topic = "plant/#"\ndevice = "{3}"', "plant/p/state", b"1")
-    assert "field id is None" in reason('topic = "plant/#"\ndevice = "{field:id}"', "plant/p", b'{"x":1}')
+    assert "has no field id" in reason('topic = "plant/#"\ndevice = "{field:id}"', "plant/p", b'{"x":1}')
     assert "name is empty" in reason('topic = "plant/#"\ndevice = "{1}"', "plant//state", b"1")
     assert decode('topic = "plant/#"\ndevice = "{1}"', "plant/Küche €/x", b"1")[0].device == "K-che--"
     assert decode('topic = "plant/#"\ndevice = "{1}"', "plant/../x", b"1")[0].device == "--"
