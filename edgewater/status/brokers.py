@@ -100,10 +100,11 @@ class MqttStatus(Status):
                 count=count_of(client["count"], "time"),
                 device=client["device"],
                 mild=True,
+                is_harmless=True,  # The device's own silence marks the pages that show it.
             )
         if (unnamed := len(clients) - _REFUSED_NAMED_MAX) > 0:
             text = f"refuses at least {count_of(unnamed, 'more client')}; its log names them"
-            yield Condition(part, part, text, cause="refuses-more", mild=True)
+            yield Condition(part, part, text, cause="refuses-more", mild=True, is_harmless=True)
 
     def find_warnings(self, part: str) -> Iterator[Condition]:
         yield from super().find_warnings(part)

@@ -33,6 +33,7 @@ class Condition(msgspec.Struct, frozen=True):
         at_once: Whether to print the condition immediately, because it is not transient.
         device: The affected device, if there is exactly one.
         mild: Whether the condition affects only individual devices.
+        is_harmless: Whether readings arrive and alarms are checked in spite of it, so that pages stay live.
         is_single_loss: Whether it records a loss that has happened. It expires, so no rule waits for it to last.
         setting: The setting that it is about. `nearest` is the name that the user may have meant there.
     """
@@ -54,6 +55,7 @@ class Condition(msgspec.Struct, frozen=True):
     setting: str = ""
     nearest: str = ""
     job: str = ""
+    is_harmless: bool = False
 
     @property
     def local_key(self) -> str:

@@ -1,7 +1,7 @@
 """Find the reasons why the lake's newest rows may not be what the devices measure now.
 
 A page says "Live" only while there is none. Problems that delay no reading, such as a failing mail server or a paused
-rollout, are not among them.
+rollout, are not among them. A service's problem counts as a delay unless its source has marked it as harmless.
 """
 
 from collections.abc import Iterator, Sequence
@@ -13,6 +13,7 @@ from edgewater.status.services import UpStatus
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 from edgewater_server.status.observation import StackObservation
+from edgewater_server.status.problems import find_service_problems
 from edgewater_server.status.report_types import ProblemEntry, StatusReport
 from stream_jobs.cluster.hosts import FIRST_HOST, qualify_name
 
@@ -69,13 +70,15 @@ def affects_job(delay: Delay, job: str) -> bool:
 
 
 def _find_service_delays(report: StatusReport, observation: StackObservation) -> Iterator[Delay]:
-    harmless = {
+    harmless_services = {
         process["name"] for process in report["processes"] if not get_service_kind(process["kind"]).delays_readings
     }
+    harmless_keys = {problem.key for problem in find_service_problems(observation, report) if problem.is_harmless}
     job_services = _list_job_services(observation)
 
     for problem in report["problem_details"]:
-        if problem["kind"] in _DELAYING_KINDS and problem["part"] not in harmless:
+        is_harmless = problem["part"] in harmless_services or problem["key"] in harmless_keys
+        if problem["kind"] in _DELAYING_KINDS and not is_harmless:
             if problem["kind"] == "table" or problem["part"] in job_services:
                 yield _make_job_delay(problem, report, observation)
             else:

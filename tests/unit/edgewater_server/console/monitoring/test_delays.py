@@ -56,3 +56,33 @@ def test_stopped_job_delays_only_its_own_results() -> None:
     (delay,) = list_job_delays(report, [])
     assert affects_job(delay, "energy")
     assert not affects_job(delay, "oee")
+
+
+def describe_mapping(**fields: Any) -> dict[str, Any]:
+    return {"kind": "mapping", "mappings": [{"mapping": "meters", **fields}]}
+
+
+REFUSED = {"address": "10.0.0.7", "device": "oven", "reason": "wrong password", "count": 9, "revoked": False}
+TABLE = {"table": "days", "job": "energy", "job_id": "1", "kind": "stored", "refresh": "", "queries_see": ""}
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_delay"),
+    [
+        (describe_mapping(message_problems={"any-cause": "has a time or a number that cannot be read"}), False),
+        (describe_mapping() | {"config_error": "line 3 is no TOML"}, False),
+        ({"kind": "mqtt", "refused_clients": [REFUSED]}, False),
+        ({"kind": "engine", "tables": [TABLE | {"problem": "", "notes": "keeps its zone, and misses rows"}]}, False),
+        (describe_mapping(problem="is shut out"), True),
+        (describe_mapping(problem="is shut out", message_problems={"any-cause": "has a wrong clock"}), True),
+    ],
+)
+def test_problem_is_a_delay_unless_its_source_marks_it_as_harmless(fields: dict[str, Any], is_delay: bool) -> None:
+    running = {"at": 1000.0, "pid": os.getpid(), "ready": True}
+    services = [{"name": "part", "pid": os.getpid(), "restarts": 0}]
+    files = {"part": running | fields, "up": running | {"kind": "up", "state": "running", "services": services}}
+    observation = StackObservation("data", 1000.0, parse_statuses(files), dict.fromkeys(files, True), {}, {})
+    report = build_status_report(observation, None)
+
+    assert [condition for condition in report["conditions"] if condition["part"] == "part"]
+    assert len(list_delays(report, observation)) == is_delay
