@@ -123,7 +123,7 @@ class ConsoleApp:
         self._commits: Commits | None = None
         self._lock = threading.Lock()
         self._visible = VisibleDevices(self.get_snapshot)
-        self._controls = ControlsApi(watch.directory, self.get_snapshot, self._get_commits)
+        self._controls = ControlsApi(watch, self._devices, self.get_snapshot, self._get_commits)
         self.routes = [
             Route("/settings.js", self._get_page_settings),
             Route("/api/overview", self._get_overview),

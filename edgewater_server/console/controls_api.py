@@ -20,7 +20,6 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from http import HTTPStatus
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 from zoneinfo import ZoneInfo
 
@@ -29,8 +28,12 @@ import msgspec
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater.protocol.fixed_phrases import get_failing_function, split_problems
 from edgewater.status.services import AlarmsStatus
+from edgewater_server.console.device_data.device_list import DeviceListCache
+from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.status.reader import observe_services, open_stack_lake
+from edgewater_server.status.report_types import DeviceStats
 
 if TYPE_CHECKING:
     from edgewater_server.alarms.controls.tables import ControlRequest
@@ -71,11 +74,14 @@ class ControlsApi:
 
     def __init__(
         self,
-        directory: Path,
+        poller: StatusPoller,
+        devices: DeviceListCache,
         get_snapshot: Callable[[], InternalSnapshot],
         get_commits: Callable[[], Commits],
     ) -> None:
-        self._directory = directory
+        self._directory = poller.directory
+        self._poller = poller
+        self._devices = devices
         self._get_snapshot = get_snapshot
         self._get_commits = get_commits
         self._cached: tuple[int | None, list[ControlView]] = None, []
@@ -108,11 +114,26 @@ class ControlsApi:
     def _describe_controls(self, user: ControlsUser, devices: set[str], zone: ZoneInfo) -> dict[str, Any]:
         now = datetime.now(UTC)  # It is taken first, so that a slow answer counts as old.
         views = [view for view in self._list_views(user) if view.device in devices]
+        stats = self._collect_stats({view.device for view in views})
         return {
-            "controls": [_describe_view(user, view, now, zone) for view in views],
+            "controls": [_describe_view(user, view, stats.get(view.device), now, zone) for view in views],
             "is_operated": not views or bool(observe_services(self._directory).select_alive(AlarmsStatus)),
             "served_at": now.timestamp(),
         }
+
+    def _collect_stats(self, devices: set[str]) -> dict[str, DeviceStats]:
+        """Return what bridges and mappings know of `devices`. The status lists only a part of a large fleet."""
+        report = self._poller.get_status()
+        if report is None:
+            return {}
+
+        section = report["devices"]
+        stats = {entry["device"]: entry for entry in section["devices"] if entry["device"] in devices}
+        if section["known"] > len(section["devices"]):
+            for device in devices - stats.keys():
+                if entry := self._devices.get_stats(device):
+                    stats[device] = entry
+        return stats
 
     async def request(self, user: ControlsUser, body: AsyncIterable[bytes]) -> Reply:
         tap = await _read_tap(body)
@@ -159,7 +180,29 @@ def _may_use(user: ControlsUser, view: ControlView) -> bool:
     return user.is_editor or any(fnmatchcase(user.name, pattern) for pattern in view.users)
 
 
-def _describe_view(user: ControlsUser, view: ControlView, now: datetime, zone: ZoneInfo) -> dict[str, Any]:
+def _find_silence_start(stats: DeviceStats | None) -> datetime | None:
+    """Return the time of the device's last message, if it is silent, or is away as expected."""
+    if stats is None or stats["seen_at"] is None or not (stats["silent"] or stats["ended"]):
+        return None
+    return datetime.fromtimestamp(stats["seen_at"], UTC)
+
+
+def _describe_failing_functions(user: ControlsUser, stats: DeviceStats | None) -> str:
+    """Return a sentence if functions of the device fail. A limited viewer gets neither their names nor their errors."""
+    if stats is None or stats["ended"]:
+        return ""
+
+    failures = [problem for problem in split_problems(stats["problem"]) if get_failing_function(problem)]
+    if not failures:
+        return ""
+    if user.visible is not None:
+        return "The device reports an error."
+    return f"The device reports an error in {'; '.join(failures)}"
+
+
+def _describe_view(
+    user: ControlsUser, view: ControlView, stats: DeviceStats | None, now: datetime, zone: ZoneInfo
+) -> dict[str, Any]:
     from edgewater_server.alarms.controls.tables import AUTO, Source, State
     from edgewater_server.alarms.controls.views import build_headline, describe_control, explain_control, limit_view
 
@@ -169,7 +212,9 @@ def _describe_view(user: ControlsUser, view: ControlView, now: datetime, zone: Z
     if not user.is_editor:
         view = msgspec.structs.replace(view, topic="")
 
-    headline = build_headline(view, now, zone)
+    # Silence changes only the words. A relay that reports only changes is often silent, and still takes commands.
+    silent_since = _find_silence_start(stats)
+    headline = build_headline(view, now, zone, silent_since=silent_since)
     has_problem = view.state in (State.PROBLEM, State.PAUSED)
     chosen = {Source.USER: view.wanted, Source.ALARM: AUTO, Source.DEFAULT: AUTO}.get(view.source)
     return {
@@ -182,7 +227,9 @@ def _describe_view(user: ControlsUser, view: ControlView, now: datetime, zone: Z
         "headline": headline.value,
         "headline_note": headline.note,
         "explanation": explain_control(view, now, zone),
-        "text": describe_control(view, now, zone),
+        "text": describe_control(view, now, zone, silent_since=silent_since),
+        "function_error": _describe_failing_functions(user, stats),
+        "is_silent": silent_since is not None and not view.is_offline,
         "is_offline": view.is_offline,
         "needs_attention": has_problem or view.is_offline or view.source == Source.FORCE,
     }

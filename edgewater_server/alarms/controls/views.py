@@ -100,8 +100,16 @@ def limit_view(view: ControlView) -> ControlView:
     return view
 
 
-def build_headline(view: ControlView, now: datetime, zone: tzinfo | None = None) -> Headline:
-    """Return the device's state. A value that is merely wanted or sent is none."""
+def build_headline(
+    view: ControlView, now: datetime, zone: tzinfo | None = None, *, silent_since: datetime | None = None
+) -> Headline:
+    """Return the device's state. A value that is merely wanted or sent is none.
+
+    `silent_since` is the time of the device's last message, if the next one is overdue.
+    """
+    if silent_since is not None and not view.is_offline:
+        value = build_headline(view, now, zone).value
+        return Headline(value, f"no message since {_format_time(silent_since, now, zone)}")
     if view.is_offline or view.is_unreported:
         note = "no report" if view.reported is None else f"last reported {format_value(view.reported)}"
         return Headline("Offline" if view.is_offline else "Unknown", note)
@@ -113,14 +121,16 @@ def build_headline(view: ControlView, now: datetime, zone: tzinfo | None = None)
     return Headline("Unknown", "no report")
 
 
-def describe_control(view: ControlView, now: datetime, zone: tzinfo | None = None) -> str:
+def describe_control(
+    view: ControlView, now: datetime, zone: tzinfo | None = None, *, silent_since: datetime | None = None
+) -> str:
     """Return text such as "Reported off since 14:02. Wanted on, by anna until 16:00.".
 
     Times are in `zone`, or else in the local time zone.
     """
     explanation = explain_control(view, now, zone)
-    if view.is_offline or view.is_unreported:
-        headline = build_headline(view, now, zone)
+    if view.is_offline or view.is_unreported or silent_since is not None:
+        headline = build_headline(view, now, zone, silent_since=silent_since)
         return f"{headline.value}, {headline.note}. {explanation}"
     if view.reported is not None and view.reported_at is not None:
         since = _format_time(view.reported_at, now, zone)

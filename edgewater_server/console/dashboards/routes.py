@@ -153,7 +153,11 @@ class _DashboardApi:
         dashboards = self._read_all(request)
         from .store import get_dashboard
 
-        return get_dashboard(dashboards, request.params.get("id", ""))
+        dashboard_id = request.params.get("id", "")
+        if request.visible is not None and dashboard_id not in dashboards:
+            # A limited viewer must not learn whether it exists.
+            raise UnknownDashboardError("no dashboard with this address is shared with your account; ask the operator")
+        return get_dashboard(dashboards, dashboard_id)
 
     def _open(self, request: DashboardRequest) -> tuple[StoredDashboard, Dashboard]:
         stored = self._read_one(request)

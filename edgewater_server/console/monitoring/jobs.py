@@ -38,6 +38,8 @@ def build_jobs_page(poller: StatusPoller, snapshot: InternalSnapshot, tables: Se
     """Return the workers, their Kafka sources, the failures of their jobs, the `tables`, and the dead letters."""
     report = poller.get_status()
     letters = summarize_dead_letters(snapshot)
+    if report is not None:
+        tables = _add_reported_problems(report, tables)
 
     failures = [*_find_step_and_table_failures(report, tables, letters)]
     jobs = []
@@ -57,6 +59,28 @@ def build_jobs_page(poller: StatusPoller, snapshot: InternalSnapshot, tables: Se
         "tables": tables,
         "letters": letters,
     }
+
+
+def _add_reported_problems(report: StatusReport, tables: Sequence[_Table]) -> list[_Table]:
+    """Add the problems that the lake does not record because only a service notices them, such as a broken view."""
+    problems = {
+        (warning["job"], warning["name"]): warning["text"].partition(" cannot be read: ")[2]
+        for warning in report["warnings"]
+        if warning["kind"] == "view"
+    }
+    for (job, name), failure in _collect_latest_failures(report).items():
+        problems[job, name] = failure["last_error"].removeprefix(f"table {name}: ")
+
+    completed = []
+    for table in tables:
+        problem = problems.get((table["job"], table["table"]))
+        if not problem or table["problem"] or table["kind"] in _STEP_KINDS:
+            completed.append(table)
+        elif table["kind"] == "view":
+            completed.append({**table, "problem": problem, "queries_see": "an error"})
+        else:
+            completed.append({**table, "problem": problem})
+    return completed
 
 
 def _list_workers(report: StatusReport, failing_jobs: set[str]) -> list[dict[str, object]]:
@@ -114,7 +138,7 @@ def _find_step_and_table_failures(
     report: StatusReport | None, tables: Sequence[_Table], letters: DeadLetterSummary
 ) -> Iterator[_Failure]:
     reported = {} if report is None else _collect_latest_failures(report)
-    sql_tables = {(table["job"], table["table"]): table for table in tables if table["kind"] not in _STEP_KINDS}
+    sql_tables = {(table["job"], table["table"]) for table in tables if table["kind"] not in _STEP_KINDS}
     counts = {(source["job"], source["step"]): source["count"] for source in letters["sources"]}
 
     step_errors = set()
@@ -124,9 +148,6 @@ def _find_step_and_table_failures(
             step_errors.add((job, error))
             title = f"Step {name} of job {job} is failing"
             yield _Failure(job, title, error, _FIX_FILE, failure["at"], counts.get((job, name), 0))
-        elif not sql_tables[job, name]["problem"]:
-            # The lake does not record what only an engine notices, such as a broken view.
-            yield _Failure(job, f"Table {name} of job {job} is failing", error.removeprefix(f"table {name}: "))
 
     for table in tables:
         job = table["job"]

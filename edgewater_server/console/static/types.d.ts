@@ -495,6 +495,10 @@ declare namespace Api {
     explanation: string;
     /** Both in one text. */
     text: string;
+    /** A sentence if a function of the device fails, and otherwise empty. */
+    function_error: string;
+    /** Whether its next message is overdue. It still gets its commands. */
+    is_silent: boolean;
     is_offline: boolean;
     needs_attention: boolean;
   }

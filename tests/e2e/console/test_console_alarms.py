@@ -106,7 +106,9 @@ def test_acknowledged_alarm_is_muted_for_a_chosen_time_and_says_so_when_it_retur
     assert browser.value("findClippedTexts()") == []
 
     choose_action(browser, "Mute", 3)
+    fill_in(browser, "0h60m")
     click(browser, "#change-alarm .main")
+    wait_for_text(browser, ".toast", "Muted for 0h60m")
     browser.until("Date.parse($('.history strong time').dateTime) < Date.now() + 2 * 3600_000")
     assert read_hours_muted(browser) == 1
 

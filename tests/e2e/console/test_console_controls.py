@@ -62,20 +62,30 @@ def test_editor_and_customer_switch_a_pump_and_a_stale_page_sends_only_off(brows
         wait_for_text(browser, PUMP, "Wanted on, by somebody at the console")
         browser.picture(tmp_path / "editor-device-without-rows.png")
 
+        stack.devices = [stack.device("oak-well", silent=True, problem="function relay: OSError: <b>bus</b> 7")]
+        stack.write()
         for width, height in ((1440, 900), PHONE):
             browser.open(f"{stack.url}/device.html?id=oak-well", width=width, height=height)
             wait_for_text(browser, HEATING, "Commands go to the topic estate/oak-well/set.")
             check_report_is_first_and_largest(browser, HEATING, "19.5")
+            wait_for_text(browser, f"{HEATING} .reported", "no message since")
+            wait_for_text(browser, HEATING, "an error in function relay: OSError: <b>bus</b> 7")
             browser.picture(tmp_path / f"editor-device-{width}.png")
 
             browser.open(f"{stack.url}/dashboard.html?id={identifier}", width=width, height=height)
             wait_for_text(browser, PUMP, "Offline")
             check_report_is_first_and_largest(browser, PUMP, "Offline")
+            wait_for_text(browser, "[data-kind=controls]", "no message since")
             browser.picture(tmp_path / f"editor-panel-{width}.png")
 
+        unshared = call(stack, "do/save-dashboard", {"dashboard": document | {"name": "Own", "shared": False}})["id"]
         set_password(tmp_path, "oak", PASSWORD, devices="site=oak")
         stack.console.app.access = Authenticator(ConsoleUsers(tmp_path))
         sign_in(browser, stack, "oak")
+        browser.open(f"{stack.url}/dashboard.html?id={unshared}", width=PHONE[0], height=PHONE[1])
+        wait_for_text(browser, "main", "is shared with your account")
+
+        # The relay is silent, and still gets its commands.
         open_on_phone(browser, stack, "device.html?id=oak-well")
         wait_for_text(browser, "[data-control=valve]", "Your account may not change this.")
         browser.value(f"typeInto('{HEATING} input', '22.5')")
@@ -83,6 +93,7 @@ def test_editor_and_customer_switch_a_pump_and_a_stale_page_sends_only_off(brows
         wait_for_text(browser, HEATING, "Wanted 22.5, by hand")
         wait_for_text(browser, HEATING, "Accepted")
         assert "estate/" not in browser.value("document.body.innerHTML")
+        assert "OSError" not in browser.value("$('#controls').innerHTML")
         browser.picture(tmp_path / "customer-device.png")
 
         open_on_phone(browser, stack, f"dashboard.html?id={identifier}")
@@ -90,8 +101,17 @@ def test_editor_and_customer_switch_a_pump_and_a_stale_page_sends_only_off(brows
         browser.picture(tmp_path / "customer-panel.png")
         assert browser.errors == []
 
-        # The phone wakes after an hour, and the tap comes before the page has drawn or fetched anything.
+        # The console is away during a tap, and comes back.
         browser.ask("Network.enable")
+        browser.ask("Network.setBlockedURLs", urls=["*/api/controls?*", "*/api/do/control"])
+        click(browser, OFF)
+        wait_for_text(browser, PUMP, "It is not known whether this arrived.")
+        browser.ask("Network.setBlockedURLs", urls=[])
+        wait_for_text(browser, PUMP, "has had no effect")
+        assert "console" not in browser.value(f"$('{PUMP} .verdict').textContent")
+        browser.picture(tmp_path / "customer-lost-tap.png")
+
+        # The phone wakes after an hour, and the tap comes before the page has drawn or fetched anything.
         browser.ask("Network.setBlockedURLs", urls=["*/api/controls?*"])
         browser.value(f"const awake = Date.now; Date.now = () => awake() + 3600e3; $({ON!r}).click()")
         wait_for_text(browser, PUMP, "was not sent")

@@ -156,6 +156,16 @@ def test_overview_leads_to_the_true_count_of_each_source_of_dead_letters(browser
     assert step.startswith("step scale: ValueError: 1499 is too hot1,500 dead letters, 50 devices, last ")
     assert mapping.startswith("mapping plugs: line 16 is no JSON17 dead letters, last ")
 
+    click(browser, "#letters .letters:last-of-type summary")
+    wait_for_text(browser, "#letters .inside", "line 16 is no JSON")
+    wait_for_text(browser, "#letters .inside", "edgewater dead-letters replay --mapping plugs")
+    newer = {"reason": "mapping plugs: line 99 is no JSON", "topic": "t", "partition": 0, "offset": 9999}
+    with open_commits(stack.directory / "lake") as commits:
+        rows = pa.Table.from_pylist([newer | {"received_at": datetime.now(UTC)}], DEAD_LETTERS)
+        commits.write({"dead_letters": rows})
+    wait_for_text(browser, "#letters .inside", "line 99 is no JSON")
+    wait_for_text(browser, "#letters .inside", "discard t/0/9999")
+
 
 def test_jobs_page_has_one_notice_and_a_failing_state_for_a_file_a_step_a_table_and_a_worker(browser, stack):
     write_dead_letters(stack.directory)

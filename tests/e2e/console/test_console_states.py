@@ -148,7 +148,7 @@ def test_jobs_page_shows_the_plan_lag_and_problem_of_each_table_as_text(browser:
         assert browser.value("document.querySelector('#title').textContent") == "1 job is failing"
         rows = browser.value("[...document.querySelector('#tables tbody').rows].map((r) => r.innerText.split('\\t'))")
     assert [(row[0], row[2], row[3].split(":")[0], row[5]) for row in rows] == [
-        ("copied", "view", "on every read", "up to date"),
+        ("copied", "view", "on every read", "runs only when read"),
         ("means", "stored", "incremental by device and start; reads 15 min", "up to date"),
         ("numbers", "stored", "incremental by ts", "failing"),
         ("opened", "stored", "incremental by device and ts", "waiting for doors"),
@@ -225,6 +225,13 @@ def test_deployments_page_asks_before_a_rollback_and_explains_failed_requests(
     browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     controller = install_fake_controller(monkeypatch)
+
+    def pause_boiler(*_arguments, **_options):
+        boiler, *others = controller.list_deployments.return_value
+        paused = replace(boiler, rollout=replace(boiler.rollout, state="paused"))
+        controller.list_deployments.return_value = [paused, *others]
+
+    controller.pause.side_effect = pause_boiler
     with FakeStack(tmp_path) as stack:
         shown(browser, f"{stack.url}/deployments.html", "#deployments", "boiler", DESK)
         labels = browser.value("[...document.querySelectorAll('.deployment button')].map((button) => button.ariaLabel)")
@@ -235,9 +242,14 @@ def test_deployments_page_asks_before_a_rollback_and_explains_failed_requests(
             click(browser, answer)
         wait_for_text(browser, ".toast", "edgewater deployments rollback boiler")
         controller.roll_back.assert_called_once_with("boiler", by="somebody at the console", seen=4)
+        click(browser, "[aria-label='Pause boiler']")
+        wait_for_text(browser, ".toast", "edgewater deployments pause boiler")
+        controller.pause.assert_called_once_with("boiler", by="somebody at the console", seen=4)
         controller.resume.side_effect = RejectError("revision 3 is newer")
         click(browser, "[aria-label='Resume door']")
         wait_for_text(browser, "[aria-label=door] [role=alert]", "revision 3 is newer")
+        wait_for_text(browser, "[aria-label=boiler]", "Revision 4 is paused in stage 2 of 3")
+        assert browser.value("$('[aria-label=boiler] button').ariaLabel") == "Resume boiler"
         controller.list_deployments.side_effect = RetryError("the controller cannot be reached")
         wait_for_text(browser, ".failures", "last known state")
         wait_for_text(browser, "#title", "unknown")

@@ -8,11 +8,14 @@ from zoneinfo import ZoneInfo
 import pyarrow as pa
 import pytest
 
+from edgewater import Job
+from edgewater.status.ingest import MappingStatus
 from edgewater.status.services import AlarmsStatus
 from edgewater.status.status_file import StatusFile
 from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.dashboards import pacing, panels
 from lake.commits import open_commits
+from stream_jobs.engine.registration import register_job
 from tests.e2e.console.plant import register, write_points
 from tests.e2e.console.test_console_dashboards import (
     LAPTOP,
@@ -67,6 +70,10 @@ def test_every_reading_leaves_a_mark_beside_dense_ones_and_gaps_stay_empty(brows
 
 def test_wall_is_live_only_while_services_and_its_own_devices_are_current(browser, stack):
     stack.devices.append(stack.device("elsewhere", silent=True))
+    meters = {"mapping": "meters", "message_problems": {"time": "cannot read the time '09.01.2027 10:48:03'"}}
+    stack.others["mapping"] = MappingStatus(ready=True, mappings=[meters])
+    stack.write()
+    assert any("09.01.2027" in problem for problem in stack.watch.get_status()["problems"])
     open_dashboard(browser, stack, create(stack, value_panel("a"), {"kind": "alarms"}) + "&wall", WALL)
     wait_for_text(browser, "#freshness", "Live")
     wait_for_text(browser, "[data-kind=alarms]", "No alarm rule is defined")
@@ -83,6 +90,27 @@ def test_wall_is_live_only_while_services_and_its_own_devices_are_current(browse
     ]
     stack.hung = set()
     browser.until("$('#freshness').textContent === 'Live' && $('#stale').hidden")
+
+
+def test_pages_claim_nothing_of_an_unread_view_or_a_device_that_has_just_dropped(browser, stack):
+    job = Job("plant")
+    job.sql("broken", "SELECT device FROM readings")
+    job.sql("tiny", "SELECT CAST(value * 3 AS TINYINT) AS small FROM readings")
+    with open_commits(stack.directory / "lake") as commits:
+        register_job(commits, job)
+    text = "view broken of job plant cannot be read: a column is gone"
+    notice = {"level": "warning", "kind": "view", "name": "broken", "job": "plant", "text": text}
+    stack.fields["worker"] = {"notices": [notice]}
+    stack.devices = [stack.device("oven", silent=True, seen_at=time.time(), agent_version="0.10.0")]
+    stack.write()
+
+    open_page(browser, stack, "device.html?id=oven")
+    wait_for_text(browser, "main", "Last seen ")
+    wait_for_text(browser, "#functions", "None run in this project")
+
+    open_page(browser, stack, "jobs.html")
+    wait_for_text(browser, "#problems", "a column is gone")
+    assert list_texts(browser, "#tables td:last-child") == ["failing", "runs only when read"]
 
 
 @pytest.mark.extended

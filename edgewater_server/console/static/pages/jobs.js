@@ -38,6 +38,10 @@ function describeLag(table) {
   if (table.backfill) {
     return describeBackfill(table.backfill);
   }
+  if (table.kind === "view") {
+    // Nothing runs a view, so it is not known whether it fails on some values.
+    return "runs only when read";
+  }
   if (!table.is_behind) {
     return table.lag_s == null ? "" : "up to date";
   }
@@ -148,8 +152,14 @@ function failureNotice({ title, error, advice, at, dead_letters: letters }) {
   `;
 }
 
-/** @param {{ id: string, job: string | null }} props */
-function ReplayAdvice({ id, job }) {
+/** @param {{ id: string, source: Api.DeadLetterSource }} props */
+function ReplayAdvice({ id, source: { job, mapping } }) {
+  if (mapping) {
+    return html`
+      <p class="soft">Fix the mapping, then replay its dead letters. To see what would be written, add --dry-run:</p>
+      <${StackCommand} text="edgewater dead-letters replay --mapping ${quoteForShell(mapping)}" />
+    `;
+  }
   if (!job || job === DEFAULT_JOB) {
     return html`
       <p class="soft">Fix the cause, then replay it. This command shows what would be written:</p>
@@ -162,26 +172,29 @@ function ReplayAdvice({ id, job }) {
   `;
 }
 
-/** @param {{ id: string, job: string | null }} props */
-function DeadLetter({ id, job }) {
-  /** @type {() => Promise<{ text: string }>} */
-  const load = () => get("letter", { id });
-  const { data, error, reload } = useRequest(load, []);
+/** @param {{ newest: string, source: Api.DeadLetterSource }} props */
+function DeadLetter({ newest, source }) {
+  /** @type {() => Promise<{ id: string, text: string }>} */
+  const load = async () => ({ ...(await get("letter", { id: newest })), id: newest });
+  const { data, error, reload } = useRequest(load, [newest]);
+  // While a newer one loads, the commands must still name the one that is shown.
+  const id = data?.id ?? newest;
   return html`
     <div class="inside">
       <p class="soft">The newest one:</p>
       <${ErrorNotice} error=${error} reload=${reload} />
       ${data && html`<pre>${safeLines(data.text)}</pre>`}
-      <${ReplayAdvice} id=${id} job=${job} />
+      <${ReplayAdvice} id=${id} source=${source} />
       <p class="soft">Or delete this one without processing it:</p>
       <${StackCommand} text="edgewater dead-letters discard ${quoteForShell(id)}" />
     </div>
   `;
 }
 
-/** @param {{ group: Api.DeadLetterGroup, job: string | null }} props */
-function DeadLetterGroup({ group: { reason, count, device_count: deviceCount, device, last, newest }, job }) {
-  const [shownId, setShownId] = useState("");
+/** @param {{ group: Api.DeadLetterGroup, source: Api.DeadLetterSource }} props */
+function DeadLetterGroup({ group: { reason, count, device_count: deviceCount, device, last, newest }, source }) {
+  const [isOpen, setOpen] = useState(false);
+  const toggle = (/** @type {{ currentTarget: HTMLDetailsElement }} */ event) => setOpen(event.currentTarget.open);
   const facts = [
     countOf(count, "dead letter"),
     deviceCount === 1 && ["device ", safeText(device)],
@@ -189,9 +202,9 @@ function DeadLetterGroup({ group: { reason, count, device_count: deviceCount, de
     ["last ", moment(last) ?? "unknown"],
   ];
   return html`
-    <details onToggle=${() => setShownId(shownId || newest)}>
+    <details onToggle=${toggle}>
       <summary><span>${safeText(reason || "no reason")}</span>${soft(joinWith(", ", facts.filter(Boolean)))}</summary>
-      ${shownId && html`<${DeadLetter} id=${shownId} job=${job} />`}
+      ${isOpen && html`<${DeadLetter} newest=${newest} source=${source} />`}
     </details>
   `;
 }
@@ -212,8 +225,10 @@ function Unlisted({ count, listed, what }) {
 
 /** @param {{ source: Api.DeadLetterSource }} props */
 function DeadLetterSource({ source }) {
-  const { job, count, groups } = source;
-  const items = groups.map((group) => html`<li key=${group.key}><${DeadLetterGroup} group=${group} job=${job} /></li>`);
+  const { count, groups } = source;
+  const items = groups.map(
+    (group) => html`<li key=${group.key}><${DeadLetterGroup} group=${group} source=${source} /></li>`,
+  );
   return html`
     <div class="letters">
       <h3>${safeText(nameSource(source))}: ${countOf(count, "dead letter")}</h3>

@@ -4,15 +4,23 @@
 
 import { get, pause, post } from "./api.js";
 import { settle, useNow } from "./hooks.js";
+import { describeFailedChange, isUnanswered } from "./messages.js";
 import { html, useLayoutEffect, useRef, useState } from "./preact.js";
 import { loadStyles } from "./styles.js";
 import { mark, safeText } from "./text.js";
-import { now, zone } from "./time.js";
+import { formatMoment, now, zone } from "./time.js";
 import { Button, GuardedButton, handleValue } from "./widgets.js";
 
 /** @import { ApiError } from "./api.js" */
 /** @typedef {{ answer: Api.Controls, wallMs: number, steadyMs: number }} Shown The times are those of the request. */
-/** @typedef {{ level: string, text: string, at: number }} Verdict */
+/**
+ * @typedef {object} Verdict
+ * @property {string} level
+ * @property {string} text
+ * @property {number} at
+ * @property {boolean} [isUncertain] Whether it is not known what became of the request.
+ * @property {boolean} [isUnanswered] Whether that is because the console did not answer.
+ */
 
 const REFRESH_S = 2;
 /** The service refuses an age of 15 s, and the request needs some time to get there. */
@@ -74,16 +82,16 @@ async function sendRequest({ control, device, revision }, value, shownAt) {
   /** @type {{ data?: Api.ControlVerdict, error?: ApiError }} */
   const { data, error } = await settle(post("do/control", { id, control, device, value, revision, shown_at: shownAt }));
   if (error) {
-    const isRefused = error.status >= 400 && error.status < 500;
-    return {
-      level: "bad",
-      text: `${isRefused ? "Refused:" : "It is not known whether this arrived."} ${error.message}`,
-    };
+    if (error.status >= 400 && error.status < 500) {
+      return { level: "bad", text: `Refused: ${error.message}` };
+    }
+    const text = `It is not known whether this arrived. ${describeFailedChange(error)}`;
+    return { level: "bad", text, isUncertain: true, isUnanswered: isUnanswered(error) };
   }
   if (data?.verdict === "accepted") {
     return { level: "well", text: "Accepted." };
   }
-  return { level: "warn", text: "The server did not answer this request. Try again." };
+  return { level: "warn", text: "The server did not answer this request. Try again.", isUncertain: true };
 }
 
 /**
@@ -133,6 +141,20 @@ function Actuator({ control, label, shown, isLost, refresh }) {
   // A reference, because the second tap of a double tap can come before the next render.
   const taps = useRef({ count: 0, pending: 0 }).current;
   const isCurrent = () => !isLost && isRecent(shown);
+  const tapped = useRef({ value: /** @type {string | number} */ (""), revision: 0 });
+
+  // Once the server operates its controls again, the state shows what became of a request without an answer.
+  useLayoutEffect(() => {
+    if (!verdict?.isUncertain || !isCurrent() || !shown.answer.is_operated) {
+      return;
+    }
+    if (control.chosen === tapped.current.value && control.revision !== tapped.current.revision) {
+      setVerdict(null);
+    } else if (verdict.isUnanswered) {
+      const text = `Your tap at ${formatMoment(verdict.at)} got no answer, and has had no effect. Try again.`;
+      setVerdict({ ...verdict, level: "warn", text });
+    }
+  }, [shown]);
 
   async function choose(/** @type {string | number} */ value) {
     if (value !== "off" && taps.pending) {
@@ -144,6 +166,7 @@ function Actuator({ control, label, shown, isLost, refresh }) {
     }
     const tap = ++taps.count;
     taps.pending++;
+    tapped.current = { value, revision: control.revision };
     setVerdict({ level: "busy", text: "Sending…", at: nowS });
     const outcome = await sendRequest(control, value, shown.answer.served_at);
     await refresh();
@@ -164,12 +187,16 @@ function Actuator({ control, label, shown, isLost, refresh }) {
       : [button("on", "On"), button("off", "Off")],
     button("auto", "Auto"),
   ];
+  const noteLevel = control.is_silent ? "warn" : "soft";
   const staleNote = control.may_use && !control.range ? "Only Off can be sent." : "";
   return html`
     <li class="actuator ${isCurrent() && shown.answer.is_operated ? "" : "outdated"}" data-control=${control.control}>
       <h3>${safeText(control.control)} ${label && html`<span class="soft">${safeText(label)}</span>`}</h3>
-      <p class="reported"><b>${safeText(control.headline)}</b> <span class="soft">${control.headline_note}</span></p>
+      <p class="reported">
+        <b>${safeText(control.headline)}</b> <span class=${noteLevel}>${control.headline_note}</span>
+      </p>
       <p class="state">${control.needs_attention && mark("warn")}${safeText(control.explanation)}</p>
+      ${control.function_error && html`<p class="function-error">${mark("bad")}${safeText(control.function_error)}</p>`}
       ${
         control.may_use
           ? html`<div class="buttons" role="group" aria-label="${control.control} ${label ?? ""}">${buttons}</div>`

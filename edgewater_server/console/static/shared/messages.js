@@ -1,6 +1,8 @@
 // Messages that belong to the whole page: failures at its top, and short confirmations.
 
+import { ApiError } from "./api.js";
 import { Store } from "./store.js";
+import { formatMoment, now } from "./time.js";
 
 const TOAST_MS = 4000;
 const TOAST_WITH_COMMAND_MS = 10_000;
@@ -33,6 +35,25 @@ export function clearFailure(source) {
 }
 
 /**
+ * Whether a request got no answer, or only that of a proxy.
+ * @param {unknown} error
+ */
+export function isUnanswered(error) {
+  return error instanceof ApiError && [0, 502, 504].includes(error.status);
+}
+
+/**
+ * Say why a change has just failed. The text stays on the page, so it must remain true when the console is back.
+ * @param {unknown} error
+ */
+export function describeFailedChange(error) {
+  if (isUnanswered(error)) {
+    return `The console did not answer at ${formatMoment(now())}.`;
+  }
+  return error instanceof Error ? error.message : String(error);
+}
+
+/**
  * Run a change, and show its failure under `title` until the next attempt succeeds.
  * @param {string} title
  * @param {() => Promise<void>} change
@@ -42,7 +63,7 @@ export async function attempt(title, change) {
     await change();
     clearFailure(title);
   } catch (error) {
-    reportFailure(title, title, error instanceof Error ? error.message : String(error));
+    reportFailure(title, title, describeFailedChange(error));
   }
 }
 

@@ -1,5 +1,6 @@
 """Who may use a control in the console, and what is refused."""
 
+import asyncio
 import logging
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -13,12 +14,16 @@ from edgewater_server.alarms.controls import requests
 from edgewater_server.console.access import middleware
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.app import ConsoleApp
+from edgewater_server.console.controls_api import ControlsApi, ControlsUser
+from edgewater_server.console.device_data.device_list import DeviceListCache
 from edgewater_server.console.devices import chart_lines
 from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.console.users import ConsoleUsers, set_password
 from edgewater_server.serving import password_files
+from lake.commits import open_commits
 from tests.component.edgewater_server.console.dashboards.test_routes import WORDS, save, sign_in
 from tests.support.fakes.fake_controls import FakeControls
+from tests.support.fakes.fake_stack import FakeStack
 from tests.support.wait import DEADLINE_S
 
 
@@ -205,3 +210,30 @@ def test_shared_panel_names_only_a_customers_own_targets(page):
     response = page.get("/api/dashboard-data", params={"id": saved["id"]})
     assert response.json()["panels"][0]["targets"] == [{"control": "pump", "device": "elm-well", "label": "elm-well"}]
     assert "oak" not in response.text
+
+
+def test_silence_and_a_failing_function_change_only_the_words_of_a_card(tmp_path):
+    with FakeControls(tmp_path), FakeStack(tmp_path) as stack, open_commits(tmp_path / "lake") as lake:
+        api = ControlsApi(stack.watch, DeviceListCache(tmp_path), lake.snapshot, lambda: lake)
+
+        def read_card(device, control, visible=None):
+            answer = asyncio.run(api.describe(ControlsUser("oak", False, visible), [device], "UTC"))
+            return next(card for card in answer["controls"] if card["control"] == control)
+
+        before = read_card("oak-well", "heating")
+        problem = "function relay: OSError: bus 7"
+        stack.devices = [stack.device(name, silent=True, problem=problem) for name in ("oak-well", "elm-well")]
+        stack.write()
+        after = read_card("oak-well", "heating")
+
+        changed = {key for key in before if before[key] != after[key]}
+        assert changed == {"headline_note", "text", "is_silent", "function_error"}
+        seen = time.strftime("%H:%M", time.gmtime(stack.devices[0]["seen_at"]))
+        assert after["headline_note"].startswith("no message since ")
+        assert after["headline_note"].endswith(seen)
+        assert after["text"].startswith("19.5, no message since ")
+        assert problem in after["function_error"]
+
+        limited = read_card("oak-well", "heating", frozenset({"oak-well"}))
+        assert (limited["is_silent"], limited["function_error"]) == (True, "The device reports an error.")
+        assert read_card("elm-well", "pump")["headline_note"] == "last reported on"

@@ -3,7 +3,7 @@
 import { submit } from "../../shared/api.js";
 import { quoteForShell, withDirectory } from "../../shared/commands.js";
 import { settle } from "../../shared/hooks.js";
-import { attempt, showToast } from "../../shared/messages.js";
+import { attempt, describeFailedChange, showToast } from "../../shared/messages.js";
 import { html, useState } from "../../shared/preact.js";
 import { alarmText } from "../../shared/text.js";
 import { Button, Choice, Dialog, ErrorNotice, handleSubmit, handleValue } from "../../shared/widgets.js";
@@ -35,7 +35,7 @@ async function acknowledge({ alarm }) {
 async function mute({ alarm }, duration) {
   await submit("mute", { alarm, duration });
   const command = withDirectory(`edgewater alarms mute ${alarm} --for ${quoteForShell(duration)}`);
-  showToast(Number.parseFloat(duration) === 0 ? "Unmuted" : `Muted for ${duration}`, command);
+  showToast(/[1-9]/.test(duration) ? `Muted for ${duration}` : "Unmuted", command);
 }
 
 /**
@@ -52,7 +52,7 @@ function ChangeDialog({ alarm, title, action, change, onChanged, onClose, childr
     setSaving(true);
     const outcome = await settle(change());
     setSaving(false);
-    setError(outcome.error);
+    setError(outcome.error && new Error(describeFailedChange(outcome.error)));
     onChanged();
     if (!outcome.error) {
       onClose();
@@ -82,7 +82,7 @@ function MuteDialog(props) {
   return html`
     <${ChangeDialog} ...${props} title="Mute alarm ${alarm.alarm}" action="Mute" change=${change}>
       <label class="field">
-        <span>For how long from now, such as 30min or 3d</span>
+        <span>For how long from now, such as 1h30m or 3d</span>
         <input name="duration" required value=${duration} onInput=${handleValue(setDuration)} />
       </label>
       <div class="field">

@@ -5,7 +5,7 @@ import { get, submit } from "../../shared/api.js";
 import { StackCommand, withDirectory } from "../../shared/commands.js";
 import { Confirmation } from "../../shared/confirmation.js";
 import { settle, useRequest } from "../../shared/hooks.js";
-import { failures, showToast } from "../../shared/messages.js";
+import { describeFailedChange, failures, isUnanswered, showToast } from "../../shared/messages.js";
 import { countOf } from "../../shared/numbers.js";
 import { showPage } from "../../shared/page.js";
 import { html, useState } from "../../shared/preact.js";
@@ -121,8 +121,10 @@ function Actions({ deployment, onChange }) {
  * @param {ApiError} error
  * @returns {Failure}
  */
-function describeFailure(action, name, { message, status }) {
-  if (action === "rollback" && status === 400) {
+function describeFailure(action, name, error) {
+  const outcome = isUnanswered(error) ? "It is not known whether this arrived." : "Not changed:";
+  const message = `${outcome} ${describeFailedChange(error)}`;
+  if (action === "rollback" && error.status === 400) {
     const advice = "To return to another revision, take its number from the history below:";
     return { message, advice, command: `${buildCommand(action, name)} REVISION` };
   }
@@ -146,7 +148,7 @@ function Deployment({ deployment, onChanged }) {
     failure &&
     html`
     <div class="notice bad" role="alert">
-      <p>Not changed: ${safeText(failure.message)}</p>
+      <p>${safeText(failure.message)}</p>
       <p class="soft">${failure.advice}</p>
       <${StackCommand} text=${failure.command} />
     </div>

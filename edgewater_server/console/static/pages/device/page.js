@@ -21,7 +21,7 @@ import {
   severityMark,
   soft,
 } from "../../shared/text.js";
-import { formatAgo, now } from "../../shared/time.js";
+import { formatAgo, now, RECENT_S } from "../../shared/time.js";
 import { ErrorNotice, Warnings } from "../../shared/widgets.js";
 import { NewestValues } from "./newest_values.js";
 import { Readings } from "./readings.js";
@@ -60,7 +60,10 @@ const DEPLOYMENT_COLUMN = {
 };
 
 /** @param {Api.Device} device */
-function describeSighting({ seen_at: seenAt, rows, readings }) {
+function describeSighting({ seen_at: seenAt, rows, readings, connection }) {
+  if (seenAt && connection !== "sending" && now() - seenAt < RECENT_S) {
+    return "Last seen less than a minute ago.";
+  }
   if (seenAt) {
     return `Seen ${formatAgo(seenAt)}.`;
   }
@@ -100,7 +103,7 @@ function explainNoFunctions(device) {
     return "None. A function on its gateway reports this device.";
   }
   return hasKnownAgent(device)
-    ? "Available only for devices on this machine. On the device, run: sudo edgewater doctor"
+    ? "None run in this project's edgewater up. For those of a separate agent, run on its device: sudo edgewater doctor"
     : "None are known. No agent has reported from this device.";
 }
 
