@@ -76,6 +76,8 @@ def test_editor_and_customer_switch_a_pump_and_a_stale_page_sends_only_off(brows
             wait_for_text(browser, PUMP, "Offline")
             check_report_is_first_and_largest(browser, PUMP, "Offline")
             wait_for_text(browser, "[data-kind=controls]", "no message since")
+            note = "$('.reported > .warn')"
+            assert browser.value(f"{note}.getBoundingClientRect().right <= $({PUMP!r}).getBoundingClientRect().right")
             browser.picture(tmp_path / f"editor-panel-{width}.png")
 
         unshared = call(stack, "do/save-dashboard", {"dashboard": document | {"name": "Own", "shared": False}})["id"]
