@@ -58,14 +58,27 @@ def check_device(name: str) -> str:
         )
     raise RejectError(
         f"device name {quote_value(name)} is not allowed; use 1 to {limits.DEVICE_ID_CHARACTERS_MAX} "
-        "letters, digits, '_', '.', '-'"
+        f"letters, digits, '_', '.', '-'{_name_wrong_character(name)}"
     )
+
+
+def _name_wrong_character(name: str) -> str:
+    """Return the end of a refusal, which names the first character that a device cannot have, if there is one."""
+    wrong = _NOT_IN_A_DEVICE.search(name)
+    if wrong is None:
+        return ""
+    if wrong[0].isalpha():
+        return f", but not {quote_value(wrong[0])}: only the letters a to z and A to Z"
+    return ", but no space" if wrong[0] == " " else f", but not {quote_value(wrong[0])}"
 
 
 def check_child(name: str) -> str:
     """Return `name` if it is a valid short name of a child, such as `meter-7`. Otherwise raise RejectError."""
     if not _is_device_name(name):
-        raise RejectError(f"child name {quote_value(name)} is not allowed; use letters, digits, '_', '.', '-'")
+        raise RejectError(
+            f"child name {quote_value(name)} is not allowed; use letters, digits, '_', '.', '-'"
+            f"{_name_wrong_character(name)}"
+        )
     return name
 
 

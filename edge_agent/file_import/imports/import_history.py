@@ -1,7 +1,8 @@
 """Decide whether a file was imported before and where to resume, based on its content and its format options.
 
-A file that has grown is planned and checked again as a whole. Only the user's options and the encoding are remembered.
-The import resumes if the new plan gives the same readings for the earlier rows, and is corrected otherwise.
+A file that has grown is planned and checked again as a whole. Only the user's options, the encoding and doubtful
+decimal separators are remembered. The import resumes if the new plan gives the same readings for the earlier rows, and
+is corrected otherwise.
 """
 
 from __future__ import annotations
@@ -13,9 +14,11 @@ from typing import NamedTuple
 
 import msgspec
 
+from edgewater.errors import StopError
 from edgewater.file_formats import FileOptions, FilePosition, FileSource, Plan, Question, RowSource, plan_file
 from edgewater.file_formats.plan import TableFormat
 from edgewater.file_formats.planning.assumed_zone import has_assumed_zone
+from edgewater.file_formats.planning.decimal_marks import EarlierRows
 from edgewater.file_formats.planning.encoding_question import ask_about_encoding
 from edgewater.file_formats.planning.first_hour import find_repeated_start
 from edgewater.file_formats.planning.plan_comparison import describe_plan_change, give_same_readings, without_statistics
@@ -27,6 +30,7 @@ from edgewater.file_formats.reading.row_source import build_source_plan
 from .fingerprint import compute_fingerprints
 from .import_store import ImportEntry, ImportRecord, ImportStore
 from .stored_encoding import adopt_encoding, find_stored_encoding
+from .table_question import find_import_of_table, name_imported_tables
 
 
 class ImportRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -84,8 +88,10 @@ def find_or_plan_import(
     """
     history = _FileHistory(store, request, has_lost_live_rows)
     planned = history.find_or_plan()
+    if not isinstance(planned, Question):
+        planned = history.ask_about_other_tables(planned.record) or planned
     if isinstance(planned, Question):
-        return planned
+        return name_imported_tables(planned, history.versions.values(), request.options.sheet)
     others = {file.import_id for file in history.versions.values() if _is_other_table(planned.record.plan, file)}
     return planned._replace(other_tables=tuple(others), source=history.source)
 
@@ -116,8 +122,8 @@ class _FileHistory:
 
         self.source = request.open_source(options) if request.open_source else None
         self._definition = self.source.definition if self.source else ""
-        plan_table = functools.partial(plan_file, request.path, default_zone=self._choose_default_zone())
-        self._plan_with = functools.cache(self.source.plan if self.source else plan_table)
+        self._plan_table = functools.partial(plan_file, request.path, default_zone=self._choose_default_zone())
+        self._plan_with = functools.cache(self.source.plan if self.source else self._plan_table)
 
     def _choose_encoding(self, request: ImportRequest) -> str:
         """Return the encoding that the user gives, or else that of the earlier import, so that no name changes."""
@@ -152,6 +158,28 @@ class _FileHistory:
                 return outcome
         return self._plan_new_import(options)
 
+    def ask_about_other_tables(self, record: ImportRecord) -> Question | None:
+        """Ask which table is meant, if the one that the request has only inherited has no new rows and others may."""
+        given = self._request.options
+        options = msgspec.structs.replace(record.options, sheet=given.sheet, header_line=given.header_line)
+        if options == record.options or not record.import_id:
+            return None
+        is_same_sheet = record.plan.table.format == "excel" and record.plan.row_count <= record.position.row
+        if not (record.finished or is_same_sheet):
+            return None
+        if self._store.is_unfinished(self._store.read_import(record.import_id)):
+            return None
+
+        try:
+            question = self._plan_with(options)
+        except StopError:
+            return None  # The inherited option is no choice among tables: the file cannot be read without it.
+        if not isinstance(question, Question):
+            return None
+        current = [file for file in self.versions.values() if file.finished and file.extent == self._whole_file.extent]
+        tables = [answer for answer in question.answers if answer.selects_table]
+        return None if all(find_import_of_table(table, current, given.sheet) for table in tables) else question
+
     def _continue_unchanged(self, file_id: int, previous: ImportRecord) -> PlannedImport | Question | None:
         """Return None if the request reads the file in another way than `previous`."""
         if _inherit_options(self._request.options, previous) != previous.options:
@@ -170,7 +198,8 @@ class _FileHistory:
     def _continue_grown(self, file_id: int, previous: ImportRecord) -> PlannedImport | Question | None:
         """Return None if the request's options, and not the appended rows, change the readings of `previous`."""
         options = _inherit_options(self._request.options, previous)
-        plan = self._plan_with(options)
+        earlier = EarlierRows(previous.plan, _find_last_complete_line(previous))
+        plan = self._plan_with(options) if self.source else self._plan_table(options, earlier=earlier)
         if isinstance(plan, Question):
             return plan
         if options.total_row == "skip" and not plan.table.total_line:
@@ -196,14 +225,11 @@ class _FileHistory:
         return restarted._replace(corrects=tuple(corrects), revision=describe_plan_change(previous.plan, plan))
 
     def _keeps_readings(self, previous: ImportRecord, plan: Plan) -> bool:
-        last_line = previous.position.line
-        if previous.tail_position is not None:
-            last_line -= 1  # A half-written line is read again, and replaced if it differs.
         if not self._store.read_import(previous.import_id).tag:
             # An older release left out states such as `none`. Its import cannot be corrected, but it can go on.
             columns = tuple(msgspec.structs.replace(column, state_words=()) for column in plan.columns)
             plan = msgspec.structs.replace(plan, columns=columns)
-        return give_same_readings(self._request.path, previous.plan, plan, last_line)
+        return give_same_readings(self._request.path, previous.plan, plan, _find_last_complete_line(previous))
 
     def _plan_new_import(self, options: FileOptions) -> PlannedImport | Question:
         request = self._request
@@ -212,7 +238,7 @@ class _FileHistory:
             return plan
         record = ImportRecord(
             path=self._path,
-            device=self._name_device(),
+            device=self._name_device(plan),
             gateway=request.gateway,
             options=options,
             plan=plan,
@@ -226,10 +252,16 @@ class _FileHistory:
         )
         return PlannedImport(record, tuple(corrects))
 
-    def _name_device(self) -> str:
+    def _name_device(self, plan: Plan) -> str:
+        """Return the device that the user names, or that of an earlier import of the same cells, or the file's name."""
         request = self._request
         if request.named:
             return request.device
+        for previous in self.versions.values():
+            if request.again and not _is_same_file(self._path, previous.path):
+                continue  # It may be the file of another device, with equal content.
+            if _is_same_device(request, previous) and _is_correction(plan, previous, is_same_device=False):
+                return previous.device
         return self._store.resolve_file_name(request.device, request.gateway)
 
     def _resume(self, file_id: int, previous: ImportRecord) -> PlannedImport:
@@ -274,6 +306,11 @@ class _FileHistory:
     def _extend(self, previous: ImportRecord) -> ImportRecord:
         extent, digest = self._whole_file
         return msgspec.structs.replace(previous, path=self._path, extent=extent, digest=digest, finished=False)
+
+
+def _find_last_complete_line(previous: ImportRecord) -> int:
+    """A half-written line does not count. It is read again, and replaced if it differs."""
+    return previous.position.line - (previous.tail_position is not None)
 
 
 def _may_have_replaced(other: ImportEntry, entry: ImportEntry) -> bool:

@@ -20,6 +20,7 @@ import msgspec
 from edgewater import limits
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.file_formats import FileOptions, FilePosition, Plan, Question, RejectedRow, plan_file
+from edgewater.file_formats.planning.decimal_marks import EarlierRows
 from edgewater.file_formats.planning.plan_comparison import give_same_readings
 from edgewater.file_formats.reading.compression import FileType, detect_file_type, open_decompressed
 from edgewater.file_formats.reading.encodings import DEFAULT_ENCODING
@@ -79,12 +80,13 @@ class ReplayFile:
         )
         self._plan: Plan | None = None
 
-    def plan(self, options: FileOptions, format: str = "") -> Plan:
+    def plan(self, options: FileOptions, format: str = "", earlier: EarlierRows | None = None) -> Plan:
         """Detect the file's format. Raise StopError if it is ambiguous or there is nothing to send."""
-        plan = plan_file(self._path, options, numbers_only=True)
+        plan = plan_file(self._path, options, numbers_only=True, earlier=earlier)
         if isinstance(plan, Question) and plan.answers[0].field == "start":
             # Numeric timestamps are Unix times unless the user specifies otherwise.
-            plan = plan_file(self._path, msgspec.structs.replace(options, time_unit="s"), numbers_only=True)
+            options = msgspec.structs.replace(options, time_unit="s")
+            plan = plan_file(self._path, options, numbers_only=True, earlier=earlier)
         if isinstance(plan, Question):
             raise StopError(f"{plan.text()}\nnothing was sent from this file; choose one of these options")
         self._check_format(plan, format)
@@ -101,7 +103,10 @@ class ReplayFile:
 
     def gives_same_readings(self, old: Plan, new: Plan, position: int) -> bool:
         """Return True if both plans agree on the lines that were complete at `position` (see `line_at`)."""
-        return give_same_readings(self._path, old, new, self.line_at(position) - self.has_line_grown(position))
+        return give_same_readings(self._path, old, new, self.count_complete_lines(position))
+
+    def count_complete_lines(self, position: int) -> int:
+        return self.line_at(position) - self.has_line_grown(position)
 
     def _check_format(self, plan: Plan, expected: str) -> None:
         actual = {"json": "jsonl"}.get(plan.table.format, plan.table.format)

@@ -10,17 +10,26 @@ import msgspec
 
 from edgewater.errors import StopError
 from edgewater.file_formats import FileOptions, Plan
+from edgewater.file_formats.planning.decimal_marks import EarlierRows
 from edgewater.file_formats.planning.plan_comparison import describe_plan_change
 
 from .replay_file import ReplayFile, format_names
 from .replay_position import PrefixMatch
 
 
+def find_sent_rows(file: ReplayFile, match: PrefixMatch) -> EarlierRows | None:
+    """Return how the beginning of the file was read, unless a release that stored no plan has sent it."""
+    if match.remembered.plan is None:
+        return None
+    return EarlierRows(match.remembered.plan, file.count_complete_lines(match.end[0]))
+
+
 def plan_resumed_replay(file: ReplayFile, options: FileOptions, format: str, match: PrefixMatch) -> Plan:
     """Plan the earlier columns, and those that were empty until now. Raise StopError if sent rows would change."""
+    sent_rows = find_sent_rows(file, match)
 
     def plan_columns(columns: tuple[str, ...]) -> Plan:
-        return file.plan(msgspec.structs.replace(options, columns=columns), format)
+        return file.plan(msgspec.structs.replace(options, columns=columns), format, sent_rows)
 
     plan = plan_columns(match.remembered.columns)
     earlier = match.remembered.plan or plan

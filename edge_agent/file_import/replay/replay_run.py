@@ -32,7 +32,7 @@ from edgewater.system.crash_points import crash_point
 
 from .replay_backlog import READINGS_FULL, DeviceBacklog, ReplayBacklog
 from .replay_file import ReplayFile, ReplayRow, RowBlock, format_names
-from .replay_plan import plan_resumed_replay
+from .replay_plan import find_sent_rows, plan_resumed_replay
 from .replay_position import PREFIX, PrefixMatch, options_prefix
 from .replay_speed import ReplayThrottle
 from .replay_state import ReplayState
@@ -184,7 +184,8 @@ class Replay:
         for prefix in options.list_prefixes_without_answers():
             match = self._state.find(self._file, prefix)
             if match is not None and match.remembered.plan is not None:
-                plan = self._file.plan(options.format_options(options.columns, match), options.format)
+                file_options = options.format_options(options.columns, match)
+                plan = self._file.plan(file_options, options.format, find_sent_rows(self._file, match))
                 indexes = {column.index for column in match.remembered.plan.columns}
                 plan = msgspec.structs.replace(
                     plan, columns=tuple(column for column in plan.columns if column.index in indexes)
@@ -200,7 +201,8 @@ class Replay:
         if match is None or (options.again and self._state.is_round_finished()):
             plan = self._file.plan(options.format_options(options.columns, match), options.format)
         elif options.again:
-            plan = self._file.plan(options.format_options(match.remembered.columns, match), options.format)
+            file_options = options.format_options(match.remembered.columns, match)
+            plan = self._file.plan(file_options, options.format, find_sent_rows(self._file, match))
         else:
             file_options = options.format_options(options.columns, match)
             plan = plan_resumed_replay(self._file, file_options, options.format, match)

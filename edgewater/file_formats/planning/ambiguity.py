@@ -21,6 +21,8 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
     """A short description of the interpretation, such as "3 April 2024"."""
     rows: tuple[tuple[str, ...], ...] = ()
     """Sample rows (time, name and value) under this interpretation."""
+    selects_table: bool = False
+    """Whether it is one of the file's sheets or tables, all of which can be imported."""
 
 
 class Question(msgspec.Struct, frozen=True, kw_only=True):

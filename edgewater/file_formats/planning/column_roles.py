@@ -13,13 +13,19 @@ from edgewater.text.date_formats import classify_time
 
 from .column_profile import FileProfile
 from .columns import FileColumns
+from .decimal_marks import EarlierRows
 from .own_exports import plan_export
 from .time_columns import plan_timestamps
 from .value_columns import ValueColumnPlanner
 
 
 def assign_column_roles(
-    profile: FileProfile, options: FileOptions, notes: list[str], *, numbers_only: bool = False
+    profile: FileProfile,
+    options: FileOptions,
+    notes: list[str],
+    *,
+    numbers_only: bool = False,
+    earlier: EarlierRows | None = None,
 ) -> Plan:
     """Return the plan without its row count and time range. Raise AmbiguousFileError if the user must decide."""
     if profile.table.export and not numbers_only:
@@ -29,7 +35,7 @@ def assign_column_roles(
     device = columns.index(options.device_column, "device-column") if options.device_column else None
     time = plan_timestamps(columns, guesses_zone=numbers_only)
 
-    readings = ValueColumnPlanner(columns, numbers_only=numbers_only)
+    readings = ValueColumnPlanner(columns, numbers_only=numbers_only, earlier=earlier)
     used_indexes = {*time.indexes, *([] if device is None else [device])}
     names: tuple[int, ...] = ()
     if numbers_only:

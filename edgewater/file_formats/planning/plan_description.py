@@ -171,8 +171,9 @@ def plan_to_arguments(plan: Plan, options: FileOptions | None = None) -> list[st
     decimal_separators = {column.decimal for column in plan.columns if not column.texts}
     if table.format == "csv":
         words += ["--delimiter", {"\t": "tab"}.get(table.delimiter, table.delimiter), "--encoding", table.encoding]
-        if len(decimal_separators) == 1 and decimal_separators != {""}:
-            words += ["--decimal", *decimal_separators]
+        common_separator = next(iter(decimal_separators)) if len(decimal_separators) == 1 else ""
+        if decimal := options.decimal or common_separator:
+            words += ["--decimal", decimal]
     if options.header_line:
         words += ["--header-line", options.header_line]
     if table.format == "excel":

@@ -45,6 +45,7 @@ from .checks.values import TotalRowError
 from .column_profile import FileProfile, profile_file
 from .column_roles import assign_column_roles
 from .columns import AmbiguousFileError
+from .decimal_marks import EarlierRows
 from .encoding_question import ask_about_encoding
 from .first_hour import choose_first_hour
 from .own_exports import read_workbook_zone
@@ -72,13 +73,19 @@ class FileSource(RowSource, Protocol):
 
 
 def plan_file(
-    path: Path, options: FileOptions | None = None, *, numbers_only: bool = False, default_zone: str = "UTC"
+    path: Path,
+    options: FileOptions | None = None,
+    *,
+    numbers_only: bool = False,
+    default_zone: str = "UTC",
+    earlier: EarlierRows | None = None,
 ) -> Plan | Question:
     """Return the plan for reading `path`, based on all of its rows, or a Question if the file is ambiguous.
 
     To answer a Question, call again with the answer in `options`. With `numbers_only`, each numeric column becomes a
     reading with the column's name, and all other columns are ignored, and the plan is not checked.
     `default_zone` applies to times for which neither the file nor `options` names a zone.
+    The `earlier` rows of a file that has grown settle decimal separators that its cells leave open.
 
     Raises:
         StopError: The file is missing, empty or damaged, or has no table with timestamps. The message says what to do.
@@ -89,15 +96,17 @@ def plan_file(
     if question := ask_about_encoding(path, detect_file_type(path), options.encoding):
         return question
     try:
-        return _plan_or_ask(path, options, default_zone, numbers_only=numbers_only)
+        return _plan_or_ask(path, options, default_zone, earlier, numbers_only=numbers_only)
     except StopError as error:
         if numbers_only or isinstance(error, SettingsError):
             raise
         raise StopError(f"{error}\n{_SQL_ADVICE}") from None
 
 
-def _plan_or_ask(path: Path, options: FileOptions, default_zone: str, *, numbers_only: bool) -> Plan | Question:
-    plan_with = functools.partial(_plan, path, default_zone=default_zone, numbers_only=numbers_only)
+def _plan_or_ask(
+    path: Path, options: FileOptions, default_zone: str, earlier: EarlierRows | None, *, numbers_only: bool
+) -> Plan | Question:
+    plan_with = functools.partial(_plan, path, default_zone=default_zone, numbers_only=numbers_only, earlier=earlier)
     notes: list[str] = []
     if not options.timezone and (zone := read_workbook_zone(path)):
         options = apply_answer(options, "timezone", zone)
@@ -115,7 +124,9 @@ def _plan_or_ask(path: Path, options: FileOptions, default_zone: str, *, numbers
             return msgspec.structs.replace(plan, notes=(*plan.notes, *notes))
 
 
-def _plan(path: Path, options: FileOptions, *, default_zone: str, numbers_only: bool) -> Plan:
+def _plan(
+    path: Path, options: FileOptions, *, default_zone: str, numbers_only: bool, earlier: EarlierRows | None
+) -> Plan:
     table, notes = detect_table(path, options)
     if not numbers_only:
         table = detect_day_columns(table, options, notes)
@@ -131,7 +142,8 @@ def _plan(path: Path, options: FileOptions, *, default_zone: str, numbers_only: 
     if not profile.rows:
         raise StopError(f"{path} has no rows below its header")
 
-    plan = assume_zone(assign_column_roles(profile, options, notes, numbers_only=numbers_only), default_zone)
+    plan = assign_column_roles(profile, options, notes, numbers_only=numbers_only, earlier=earlier)
+    plan = assume_zone(plan, default_zone)
     stats = early_scan.span if early_scan.span is not None and early_scan.span.applies_to(plan) else None
     plan, sample = _add_time_range(path, plan, options.repeated_hour, stats)
     if numbers_only:

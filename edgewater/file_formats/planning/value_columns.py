@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import re
 import shlex
-from collections import Counter
 from collections.abc import Sequence
 
 import msgspec
@@ -22,7 +21,6 @@ from edgewater.file_formats.reading.number_formats import (
     cell_shape,
     conversion_factors,
     is_number,
-    normalize_number,
     split_unit,
 )
 
@@ -30,6 +28,7 @@ from .ambiguity import Answer
 from .cell_cleanup import clean_column, detect_affixes, find_list
 from .column_names import is_measurement
 from .columns import AmbiguousFileError, ClassifiedColumn, FileColumns, is_float
+from .decimal_marks import DecimalMarkChooser, EarlierRows
 
 _READING_NAME_COLUMN = re.compile(
     r"parameter|variable|metric|measurement|quantity|attribute|pollutant|field|channel|series|tag_?name|m(ess)?gr(ö|oe)ss?ß?e|kanal|"
@@ -47,14 +46,14 @@ _UNIT_IN_NAME = re.compile(r"[(\[]\s*\*?([^()\[\]]{1,12}?)\s*[)\]]|,\s*([^\s,()]
 class ValueColumnPlanner:
     """Chooses and plans the value columns of a file. With `numbers_only`, words never outvote a column's numbers."""
 
-    def __init__(self, columns: FileColumns, *, numbers_only: bool) -> None:
+    def __init__(self, columns: FileColumns, *, numbers_only: bool, earlier: EarlierRows | None) -> None:
         self._numbers_only = numbers_only
         self._columns = columns
         self._options = columns.options
         self._survey = columns.survey
         self._notes = columns.notes
         self._text_indexes = {columns.index(name, "texts") for name in columns.options.texts}
-        self._is_csv = columns.survey.table.format == "csv"
+        self._decimal_marks = DecimalMarkChooser(columns, earlier)
 
     def choose_columns(self, used_indexes: set[int]) -> tuple[tuple[int, ...], list[ClassifiedColumn]]:
         """Return the indexes of the columns that name the readings (none for wide format), and the value columns."""
@@ -172,7 +171,7 @@ class ValueColumnPlanner:
         }
         # In long format, lists among numbers belong to some of the readings only.
         lists = {column.index: find_list(column, mixed=not is_long) for column in columns if not self._numbers_only}
-        proven: Counter[str] = Counter()
+        proven: set[str] = set()
         for index, separators in marks.items():
             # The commas of a list say nothing about the file's decimal separator.
             if len(separators.proven) == 1 and not lists.get(index):
@@ -190,7 +189,7 @@ class ValueColumnPlanner:
                 )
                 continue
 
-            decimal = self._detect_decimal_separator(column, marks[column.index], proven)
+            decimal = self._decimal_marks.choose(column, marks[column.index], proven)
             plan = self._plan_column(column, marks[column.index], decimal, is_long=is_long)
             if words[column.index] or affixes[column.index]:
                 plan = msgspec.structs.replace(
@@ -315,88 +314,6 @@ class ValueColumnPlanner:
             other = profile.large_negative
             raise AmbiguousFileError(f"column {name} has {marks[0]}, and numbers as {other}", answers, self._survey)
         return " ".join(marks)
-
-    def _detect_decimal_separator(
-        self, column: ClassifiedColumn, marks: SeparatorEvidence, proven: Counter[str]
-    ) -> str:
-        """Return a column's decimal separator, judging first by its own cells and then by the other columns."""
-        if self._options.decimal:
-            if self._options.decimal not in {".", ","}:
-                raise SettingsError(f"--decimal is {quote_value(self._options.decimal)}; use . or ,")
-            return self._options.decimal if self._is_csv or self._options.decimal == "." else ""
-        if not self._is_csv:
-            return self._decimal_in_typed_format(column, marks)
-
-        if len(marks.proven) == 1:
-            return next(iter(marks.proven))
-        if not marks.proven and not marks.open:
-            return "."
-        if marks.proven and not marks.open:
-            return ""
-
-        # Cells such as 1,234 fit both meanings of the separator, so indirect evidence decides.
-        if len(marks.open) == 1 and not marks.proven:
-            mark = next(iter(marks.open))
-            other = "," if mark == "." else "."
-            if column.survey.leading_zero or marks.large:
-                # Thousands are not written as 0,123, nor grouped in only some of the large numbers.
-                return mark
-            if marks.bare and column.survey.trailing_zero:
-                # A program that writes 12 without decimals would not write 1,230 for 1.23.
-                return other
-            if marks.bare and (steps := _separator_by_continuity(self._columns.cells(column), mark)):
-                return steps
-            if len(proven) == 1:
-                return next(iter(proven))
-            if mark == "." and not marks.bare and self._survey.table.delimiter == ",":
-                return mark
-        raise self._separator_ambiguity(column)
-
-    def _decimal_in_typed_format(self, column: ClassifiedColumn, marks: SeparatorEvidence) -> str:
-        """Return the separator for a non-CSV file. Real numbers have a point, but cells entered as text may have a
-        comma.
-        """
-        if "," in marks.open and "," not in marks.proven:
-            raise self._separator_ambiguity(column)
-        return "" if "," in marks.proven else "."
-
-    def _separator_ambiguity(self, column: ClassifiedColumn) -> AmbiguousFileError:
-        cell, line = next(
-            example
-            for shape, example in column.survey.examples.items()
-            if AMBIGUOUS_NUMBER.fullmatch(split_unit(shape.strip())[0]) and (self._is_csv or "," in shape)
-        )
-        text = cell.strip()
-        digits = re.sub(r"[^\d.,+-]", "", text)
-        mark = "." if "." in digits else ","
-        meanings = {mark: digits.replace(",", "."), "," if mark == "." else ".": digits.replace(mark, "")}
-        answers = [
-            Answer(option=f"--decimal {sign}", field="decimal", value=sign, meaning=f"{text} is {meanings[sign]}")
-            for sign in (".", ",")
-        ]
-        subject = (
-            f"line {line}, column {quote_value(column.name)} has {text}, "
-            "and no cell shows which decimal separator is used"
-        )
-        return AmbiguousFileError(subject, answers, self._survey)
-
-
-def _separator_by_continuity(cells: Sequence[str], mark: str) -> str:
-    """Return the decimal separator under which neighbours such as 980 and 1,021 are close, or "" if inconclusive."""
-    other = "," if mark == "." else "."
-    votes: Counter[str] = Counter()
-    for previous, current in itertools.pairwise(cells):
-        if (mark in previous) != (mark in current):
-            sizes = {}
-            for sign in (mark, other):
-                a, b = (
-                    abs(float(normalize_number(cell, sign))) if is_float(cell) else 0.0 for cell in (previous, current)
-                )
-                sizes[sign] = max(a, b) / min(a, b) if min(a, b) > 0 else 0.0
-            near = [sign for sign in sizes if 0 < sizes[sign] < 3]
-            far = [sign for sign in sizes if sizes[sign] > 100]
-            votes[near[0] if len(near) == len(far) == 1 else ""] += 1
-    return next(iter(votes)) if len(votes) == 1 else ""
 
 
 def _unit_from_name(name: str) -> str:

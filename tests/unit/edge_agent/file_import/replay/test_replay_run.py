@@ -164,6 +164,6 @@ def test_replay_that_took_the_first_hour_without_asking_goes_on_with_that_answer
 
 
 def test_appended_number_that_contradicts_the_given_decimal_separator_is_a_dead_letter(tmp_path: Path) -> None:
-    site = replay_and_append(tmp_path, "t;a\n1;0\n", "2;12,75\n3;1,250\n", others=FileOptions(decimal="."))
+    site = replay_and_append(tmp_path, "t;a\n1;1,500\n", "2;12,75\n3;1,250\n", others=FileOptions(decimal="."))
     assert site.run().dead_letters == 1
-    assert [value for *_, value in site.readings()] == [0, 1250]
+    assert [value for *_, value in site.readings()] == [1500, 1250]

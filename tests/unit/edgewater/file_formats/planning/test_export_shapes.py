@@ -109,7 +109,7 @@ def test_unix_times_with_a_row_from_an_unset_clock_are_offered_as_such(tmp_path)
 
 
 def test_misplaced_thousands_separator_is_not_silently_dropped(tmp_path):
-    path, _ = plan_for(tmp_path, series("1.5", '"4,5"'))
+    path, _ = plan_for(tmp_path, series("1.5", '"4,5"', '"1,250"'))
     question = plan_file(path, FileOptions(decimal="."))
     assert isinstance(question, Question)
     assert "'4,5', which is read as 45" in question.subject
