@@ -8,11 +8,17 @@ from typing import NamedTuple
 import pytest
 
 import edgewater
+from tests.support.data.workbooks import write_workbook
 from tests.support.services.browser import Browser
 from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
 
-IMPORT_BUTTON = "#found .main:enabled"
+IMPORT_BUTTON = "#found .main"
+LOSE_PROGRESS_REQUESTS = """
+globalThis.workingFetch = fetch;
+globalThis.fetch = (url, options) =>
+  url.startsWith("api/import/") ? Promise.reject(new TypeError("Failed to fetch")) : workingFetch(url, options);
+"""
 
 
 class ImportPage(NamedTuple):
@@ -22,6 +28,9 @@ class ImportPage(NamedTuple):
 
     def upload(self, name: str, content: str, width: int = 1440) -> None:
         (self.folder / name).write_text(content)
+        self.upload_file(name, width)
+
+    def upload_file(self, name: str, width: int = 1440) -> None:
         self.browser.open(f"{self.url}/import.html", width=width, height=900)
         self.browser.until("$('#file') !== null")
         chooser = self.browser.ask("Runtime.evaluate", expression="$('#file')")["result"]["objectId"]
@@ -30,6 +39,16 @@ class ImportPage(NamedTuple):
     def click(self, selector: str) -> None:
         self.browser.until(f"$({selector!r}) !== null")
         self.browser.value(f"$({selector!r}).click()")
+
+    def type_and_click(self, field: str, text: str, button: str) -> None:
+        """Use the keyboard and the mouse, so that the field loses the focus just before the click."""
+        self.browser.value(f"$({field!r}).focus()")
+        self.browser.ask("Input.insertText", text=text)
+        self.browser.value(f"$({button!r}).scrollIntoView({{block: 'center'}})")
+        box = self.browser.value(f"$({button!r}).getBoundingClientRect().toJSON()")
+        for kind in ("mousePressed", "mouseReleased"):
+            place = {"x": box["x"] + 10, "y": box["y"] + 10}
+            self.browser.ask("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **place)
 
     def choose(self, selector: str, value: str) -> None:
         self.browser.until(f"$({selector!r}) !== null")
@@ -67,6 +86,7 @@ def test_overlapping_file_adds_only_its_new_rows_and_the_list_undoes_an_import(p
     page.upload("tank.csv", format_levels({minute: minute for minute in range(10)}))
     page.click(IMPORT_BUTTON)
     first_id = re.findall(r"This is import (\d+)", page.wait_for("10 rows are stored"))[0]
+    first_url = page.browser.value("location.href")
 
     later = format_levels({minute: minute for minute in range(5, 15)} | {7: 70})
     page.upload("tank.csv", later, width=390)
@@ -93,6 +113,9 @@ def test_overlapping_file_adds_only_its_new_rows_and_the_list_undoes_an_import(p
     page.wait_for("Import 10 rows")
     assert page.browser.errors == []
 
+    page.browser.open(first_url, width=1440, height=900)
+    assert "stored" not in page.wait_for(f"This was import {first_id}, which has been undone")
+
 
 def test_import_stores_the_device_that_its_field_shows_once_and_counts_the_unreadable_row(page: ImportPage) -> None:
     rows = [f"14.03.2026 08:{minute:02};1.204,5;{minute:04}\n" for minute in range(41)]
@@ -102,18 +125,63 @@ def test_import_stores_the_device_that_its_field_shows_once_and_counts_the_unrea
     assert "“Decimal separator”" in preview
     assert "--" not in preview
 
-    page.browser.value("typeInto('[name=device]', 'Cold room 2')")
+    page.browser.value("typeInto('[name=device]', 'Kühlraum')")
+    page.browser.open(page.browser.value("location.href"), width=1440, height=900)
     page.click(IMPORT_BUTTON)
-    page.wait_for("'Cold room 2' is not allowed")
+    assert "but not 'ü'" in page.wait_for("'Kühlraum' is not allowed")
 
     page.browser.value("typeInto('[name=device]', 'cold-2')")
-    page.browser.until(f"$({IMPORT_BUTTON!r}) !== null")
+    page.browser.until("$('#more code').textContent.includes('cold-2')")
+    page.browser.value(LOSE_PROGRESS_REQUESTS)
     page.browser.value("$('#found .main').click(); $('#found .main').click()")
+    page.wait_for("The console is not responding")
+    page.browser.value("globalThis.fetch = workingFetch")
     assert "the log" not in page.wait_for("41 of 42 rows are stored")
     assert "Kuehlraum" not in page.wait_for("cold-2", "#history")
     assert page.browser.value("$('.notice.bad')") is None
     page.browser.until("$('#found a.button') !== null")
     until(lambda: page.read_values("cold-2").count(1204.5) == 41, what="the rows")
+
+
+def test_decimal_answer_changes_one_column_and_a_changed_option_keeps_the_device(page: ImportPage) -> None:
+    rows = "Zeit;Leistung kW;Firmware\n13.11.2026 08:00;1,250;1.10\n13.11.2026 08:15;1,375;1.10\n"
+    page.upload("pump.csv", rows)
+    page.wait_for("1,250 is 1.250")
+    page.click(".notice .ways > li:last-child button")
+    page.wait_for("Import 2 rows")
+    page.browser.value("typeInto('[name=device]', 'pump-9')")
+    page.browser.until("$('#more code').textContent.includes('pump-9')")
+    page.click(IMPORT_BUTTON)
+    page.wait_for("2 rows are stored")
+
+    page.upload("pump.csv", rows + "13.11.2026 08:30;2,500;1.10\n")
+    page.wait_for("Import 1 new row")
+    page.choose('[aria-label="Firmware is read as"]', "left out")
+    page.wait_for("Import 3 rows")
+    assert page.browser.value("$('[name=device]').value") == "pump-9"
+    page.click("#more summary")
+    page.type_and_click("[name=missing]", "-999", IMPORT_BUTTON)
+    page.wait_for("and import the file with these options")
+    page.click(".notice .ways button")
+    page.wait_for("for pump-9")
+    until(lambda: page.read_values("pump-9") == [1.25, 1.375, 2.5], what="the rows")
+    assert page.read_values("pump") == []
+
+
+def test_second_upload_of_a_workbook_asks_for_the_sheet_and_names_the_imported_one(page: ImportPage) -> None:
+    january, february = ([["time", "level"], [f"2026-0{month}-15 08:00", month]] for month in (1, 2))
+    write_workbook(page.folder / "year.xlsx", Januar=january, Februar=february)
+    page.upload_file("year.xlsx")
+    page.click(".notice .ways button")
+    page.click(IMPORT_BUTTON)
+    page.wait_for("1 row is stored")
+
+    page.upload_file("year.xlsx", width=390)
+    assert re.search(r"Januar \(import \d+ already has 1 row\)", page.wait_for("2 sheets"))
+    assert page.browser.value("findClippedTexts()") == []
+    page.click(".notice .ways > li:last-child button")
+    page.wait_for("15 Feb 2026", "#detail")
+    page.wait_for("Import 1 row")
 
 
 @pytest.mark.extended
@@ -128,7 +196,7 @@ def test_answers_have_local_samples_and_can_be_changed_and_the_last_reading_stay
 
     selects = "[...document.querySelectorAll('#found td select')].map((item) => item.value).join()"
     page.choose('[aria-label="a is read as"]', "left out")
-    page.browser.until("$('#more code').textContent.includes('--columns=b') && $('#found .main:enabled') !== null")
+    page.browser.until("$('#more code').textContent.includes('--columns=b') && $('#updating') === null")
     page.choose('[aria-label="b is read as"]', "left out")
     page.wait_for("b is the only reading that is left")
     assert page.browser.value(selects) == "left out,reading"

@@ -1,8 +1,8 @@
 // The list of imports, and their undo.
 
-import { get, submit } from "../../shared/api.js";
+import { submit } from "../../shared/api.js";
 import { Confirmation } from "../../shared/confirmation.js";
-import { settle, useRequest } from "../../shared/hooks.js";
+import { settle } from "../../shared/hooks.js";
 import { showToast } from "../../shared/messages.js";
 import { countOf, formatFixed } from "../../shared/numbers.js";
 import { html, useState } from "../../shared/preact.js";
@@ -11,6 +11,7 @@ import { deviceLink, joinWith, moment, onPhone, safeText, soft } from "../../sha
 import { ErrorNotice, GuardedButton } from "../../shared/widgets.js";
 import { capitalize } from "./options.js";
 
+/** @import { Loaded } from "../../shared/hooks.js" */
 /** @import { Column } from "../../shared/table.js" */
 
 const STATES = new Map([
@@ -86,11 +87,8 @@ function joinResult(lines) {
   return sentences.map(toSentence).join(" ");
 }
 
-/** @param {{ version: number, mayUndo: boolean, onUndo: () => void }} props */
-export function History({ version, mayUndo, onUndo }) {
-  /** @type {() => Promise<Api.PastImports>} */
-  const load = () => get("imports");
-  const { data, error, reload } = useRequest(load, [version]);
+/** @param {{ past: Loaded<Api.PastImports>, mayUndo: boolean, onUndo: () => void }} props */
+export function History({ past: { data, error, reload }, mayUndo, onUndo }) {
   const undo = useUndo(onUndo);
   if (!data) {
     return html`<${ErrorNotice} error=${error} reload=${reload} />`;

@@ -3,7 +3,7 @@
 import { get, pause, send, submit, whileLoading } from "../../shared/api.js";
 import { StackCommand } from "../../shared/commands.js";
 import { formatSize, handleFiles } from "../../shared/files.js";
-import { settle, useWindowEvent } from "../../shared/hooks.js";
+import { settle, useRequest, useWindowEvent } from "../../shared/hooks.js";
 import { countOf } from "../../shared/numbers.js";
 import { showPage } from "../../shared/page.js";
 import { html, useLayoutEffect, useRef, useState } from "../../shared/preact.js";
@@ -14,20 +14,25 @@ import { ErrorNotice } from "../../shared/widgets.js";
 import { History } from "./history.js";
 import { Answers, inPageWords, MoreOptions } from "./options.js";
 import { describeRows, FormatQuestion, Preview } from "./preview.js";
-import { Imported, summarizeResult } from "./result.js";
+import { Imported, Retired, summarizeResult } from "./result.js";
 
+/** @import { ApiError } from "../../shared/api.js" */
+/** @import { Loaded } from "../../shared/hooks.js" */
 /** @import { Actions } from "./preview.js" */
 
 const POLL_S = 0.3;
+const RETRY_S = 2;
+/** The status of a request about an upload that has expired. */
+const REFUSED = 400;
 const BUSY_STATES = ["coming", "reading", "importing"];
 
 /**
- * Follow an upload until its current step has finished. `change` begins the next step.
+ * Follow an upload until its current step has finished, also across failed requests. `change` begins the next step.
  * @param {string} id
  */
 function useUpload(id) {
   const [outcome, setOutcome] = useState(/** @type {{ data?: Api.Upload, error?: Error }} */ ({}));
-  const [refusal, setRefusal] = useState(/** @type {Error | undefined} */ (undefined));
+  const [refusal, setRefusal] = useState(/** @type {ApiError | undefined} */ (undefined));
   const [changes, setChanges] = useState({ sent: 0, answered: 0, shown: 0 });
   const address = encodeURIComponent(id);
   const { answered } = changes;
@@ -35,12 +40,18 @@ function useUpload(id) {
     let isCurrent = true;
     const poll = async () => {
       const next = await settle(/** @type {Promise<Api.Upload>} */ (whileLoading(get(`import/${address}`))));
-      if (isCurrent) {
-        setOutcome(next);
-        setChanges((counts) => ({ ...counts, shown: answered }));
-        if (BUSY_STATES.includes(next.data?.state ?? "")) {
-          pause(POLL_S).then(poll);
-        }
+      if (!isCurrent) {
+        return;
+      }
+      if (next.error && next.error.status !== REFUSED) {
+        setOutcome(({ data }) => ({ data, error: next.error }));
+        pause(RETRY_S).then(poll);
+        return;
+      }
+      setOutcome(next);
+      setChanges((counts) => ({ ...counts, shown: answered }));
+      if (BUSY_STATES.includes(next.data?.state ?? "")) {
+        pause(POLL_S).then(poll);
       }
     };
     poll();
@@ -54,7 +65,9 @@ function useUpload(id) {
     setRefusal((await settle(submit(`${action}/${address}`, body))).error);
     setChanges((counts) => ({ ...counts, answered: counts.answered + 1 }));
   };
-  return { ...outcome, refusal, change, isChanging: changes.shown < changes.sent };
+  // If the import has begun, only the answer to its request was lost.
+  const isOutdated = refusal?.status !== REFUSED && ["importing", "imported"].includes(outcome.data?.state ?? "");
+  return { ...outcome, refusal: isOutdated ? undefined : refusal, change, isChanging: changes.shown < changes.sent };
 }
 
 /** @param {File[]} files */
@@ -64,7 +77,7 @@ async function uploadFiles(files) {
   }
   for (const file of files) {
     const { id } = await submit("file", { name: file.name, bytes: file.size });
-    changeUrl(["id"], { id });
+    changeUrl(["id", "device"], { id });
     await send(
       `do/file/${id}`,
       {},
@@ -151,15 +164,41 @@ function describeUpload(file, actions, deviceField) {
   return [size, [failure, answers, html`<${MoreOptions} file=${file} actions=${actions} isOpen=${true} />`]];
 }
 
-/** @param {{ id: string, undos: number, onImportEnd: () => void }} props */
-function Upload({ id, undos, onImportEnd }) {
+/**
+ * Return the import that an upload's result or preview speaks of, if it has been undone or replaced since.
+ * @param {Api.Upload | undefined} file
+ * @param {Api.PastImports | undefined} past
+ */
+function findRetiredImport(file, past) {
+  const earlier = file && "columns" in file.found ? file.found.earlier : null;
+  const id = (file?.result ?? earlier)?.id;
+  return past?.imports.find((entry) => entry.id === id && ["undone", "replaced"].includes(entry.state));
+}
+
+/** @param {{ id: string, past: Loaded<Api.PastImports>, undos: number, onImportEnd: () => void }} props */
+function Upload({ id, past, undos, onImportEnd }) {
   const { data: file, error, refusal, change, isChanging } = useUpload(id);
-  const [typedDevice, onDevice] = useState(/** @type {string | null} */ (null));
+  const typedDevice = useUrlParams().get("device");
+  const onDevice = (/** @type {string} */ device) => changeUrl(["device"], { device });
+
+  // A change builds on the one before it, even if the server has not confirmed that yet.
+  const options = useRef(file?.options);
+  if (!isChanging) {
+    options.current = file?.options;
+  }
   /** @type {Actions} */
   const actions = {
-    setOptions: (more) => change("plan", { options: { ...file?.options, ...more } }),
+    setOptions: (more) => {
+      const preview = file && "columns" in file.found ? file.found : null;
+      if (typedDevice == null && preview?.earlier && preview.device) {
+        onDevice(preview.device); // With other options, the file may not be recognized as that device's.
+      }
+      options.current = { ...options.current, ...more };
+      change("plan", { options: options.current });
+    },
     startImport: (device, overlap = "") => change("import", { device, overlap }),
     isChanging,
+    isRefused: !!refusal,
   };
 
   const hasEnded = file?.state === "imported" || file?.state === "failed";
@@ -169,26 +208,28 @@ function Upload({ id, undos, onImportEnd }) {
     }
   }, [hasEnded]);
 
-  // After an undo, a result or a preview may not be true any more.
+  // After an undo, on this page or elsewhere, a preview may not be true any more.
+  const retired = findRetiredImport(file, past.data);
   const undosBefore = useRef(undos);
   useLayoutEffect(() => {
-    if (undos === undosBefore.current || !file) {
-      return;
-    }
-    if (file.result) {
-      changeUrl(["id"], {});
-    } else if (!BUSY_STATES.includes(file.state)) {
+    const isOutdated = retired || undos !== undosBefore.current;
+    if (isOutdated && file && !file.result && !BUSY_STATES.includes(file.state)) {
       actions.setOptions({});
     }
-  }, [undos]);
+  }, [undos, retired?.id]);
 
   if (!file) {
     return html`<${ErrorNotice} error=${error} />`;
   }
-  const [detail, content] = describeUpload(file, actions, { typedDevice, onDevice });
+  let [detail, content] = describeUpload(file, actions, { typedDevice, onDevice });
+  if (file.result && retired) {
+    [detail, content] = ["", html`<${Retired} entry=${retired} />`];
+  } else if (file.result && !past.data && !past.error) {
+    [detail, content] = ["", progress("Checking that the rows are still stored", null)];
+  }
   return html`
     <div class="bar"><h2>${safeText(file.name)}</h2><span class="soft" id="detail">${detail}</span></div>
-    <${ErrorNotice} error=${refusal} />
+    <${ErrorNotice} error=${error ?? refusal} />
     ${content}
   `;
 }
@@ -199,13 +240,16 @@ function ImportPage() {
   const [failure, setFailure] = useState(/** @type {Error | undefined} */ (undefined));
   const [imports, setImports] = useState(0);
   const [undos, setUndos] = useState(0);
+  /** @type {() => Promise<Api.PastImports>} */
+  const loadPast = () => get("imports");
+  const past = useRequest(loadPast, [imports + undos]);
   const viewerNote = html`
     <p>You are a viewer. An editor can import a file here, or with this command:</p>
     <${StackCommand} text="edgewater import FILE" />
   `;
   const countImport = () => setImports((count) => count + 1);
   const countUndo = () => setUndos((count) => count + 1);
-  const upload = html`<${Upload} key=${id} id=${id} undos=${undos} onImportEnd=${countImport} />`;
+  const upload = html`<${Upload} key=${id} id=${id} past=${past} undos=${undos} onImportEnd=${countImport} />`;
   return html`
     <div class="top">
       <h1>Import</h1>
@@ -220,7 +264,7 @@ function ImportPage() {
     </section>
     <section id="history">
       <h2>Earlier imports</h2>
-      <${History} version=${imports + undos} mayUndo=${!isViewer} onUndo=${countUndo} />
+      <${History} past=${past} mayUndo=${!isViewer} onUndo=${countUndo} />
     </section>
   `;
 }

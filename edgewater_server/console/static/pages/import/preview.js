@@ -2,7 +2,7 @@
 
 import { Command, quoteForShell } from "../../shared/commands.js";
 import { countOf, formatFixed } from "../../shared/numbers.js";
-import { html, useState } from "../../shared/preact.js";
+import { html, useLayoutEffect, useState } from "../../shared/preact.js";
 import { Table } from "../../shared/table.js";
 import { joinWith, onPhone, safeText, soft } from "../../shared/text.js";
 import { formatDate, formatMinute, zone } from "../../shared/time.js";
@@ -16,6 +16,7 @@ import { Answers, capitalize, inPageWords, MoreOptions } from "./options.js";
  * @property {(options: Api.FileOptions) => void} setOptions Runs the preview again with more options.
  * @property {(device: string, overlap?: string) => void} startImport
  * @property {boolean} isChanging Whether a request is on its way, so that the preview may be out of date.
+ * @property {boolean} isRefused Whether the last request has failed.
  */
 /** @typedef {{ file: Api.Upload, preview: Api.FilePreview, actions: Actions }} PreviewProps */
 
@@ -211,6 +212,37 @@ function Columns(props) {
   `;
 }
 
+/**
+ * @param {Api.Upload} file
+ * @param {Actions} actions
+ */
+function isPreviewUpdating(file, actions) {
+  return file.state === "reading" || actions.isChanging;
+}
+
+/**
+ * Leaving an option's field for the Import button updates the preview. The click counts once that has succeeded.
+ * @param {PreviewProps} props
+ * @param {boolean} hasWork Whether there is anything to import.
+ * @param {() => void} startImport
+ */
+function useImportClick({ file, actions }, hasWork, startImport) {
+  const isUpdating = isPreviewUpdating(file, actions);
+  const [isWaiting, setWaiting] = useState(false);
+  useLayoutEffect(() => {
+    if (isWaiting && !isUpdating) {
+      setWaiting(false);
+      if (hasWork && file.state === "read" && !actions.isRefused) {
+        startImport();
+      }
+    }
+  }, [isWaiting, isUpdating]);
+  return {
+    submit: () => (isUpdating ? setWaiting(true) : startImport()),
+    status: isWaiting ? "The import starts once the preview is updated" : "Updating the preview",
+  };
+}
+
 /** @param {PreviewProps & { typedDevice: string | null, onDevice: (text: string) => void }} props */
 export function Preview(props) {
   const { file, preview, actions, typedDevice, onDevice } = props;
@@ -223,10 +255,9 @@ export function Preview(props) {
     </label>
   `;
 
-  const isUpdating = file.state === "reading" || actions.isChanging;
   const { label, note } = describeWork(preview, isDeviceChanged ? null : preview.earlier);
-  const text = file.state === "reading" ? "Updating the preview" : label;
-  const startImport = (overlap = "") => !isUpdating && actions.startImport(device, overlap);
+  const startImport = (overlap = "") => !isPreviewUpdating(file, actions) && actions.startImport(device, overlap);
+  const { submit, status } = useImportClick(props, !!label, startImport);
   // An answer may delete rows, so it counts only for the device that was asked about.
   const question = device === file.device && file.overlap;
   const moreColumns = preview.more_columns;
@@ -234,10 +265,11 @@ export function Preview(props) {
   return html`
     ${question && html`<${OverlapQuestion} question=${question} onAnswer=${startImport} />`}
     ${note && html`<p id="earlier" role="status"><strong>${note}</strong></p>`}
-    <form class="answers" onSubmit=${handleSubmit(() => label && startImport())}>
+    <form class="answers" onSubmit=${handleSubmit(() => label && submit())}>
       ${preview.device != null && deviceInput}
       ${preview.zone_is_open && html`<${ZoneInput} ...${props} />`}
-      ${text && !question && html`<button class="main" disabled=${isUpdating}>${text}</button>`}
+      ${label && !question && html`<button class="main">${label}</button>`}
+      ${file.state === "reading" && html`<p class="soft" id="updating" role="status">${status}</p>`}
     </form>
     <${Answers} ...${props} shownElsewhere=${["columns", "texts", "device_column"]} />
     ${preview.notes.map((item) => html`<p class="soft">${safeText(capitalize(inPageWords(item)))}</p>`)}

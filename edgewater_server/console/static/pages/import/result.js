@@ -69,6 +69,11 @@ function DeviceLinks({ device }) {
   `;
 }
 
+/** @param {{ entry: Api.PastImport }} props */
+export function Retired({ entry }) {
+  return html`<p role="status">This was import ${entry.id}, which has been ${entry.state} since.</p>`;
+}
+
 /** @param {{ result: Api.ImportResult }} props */
 export function Imported({ result }) {
   const [device] = result.devices;
