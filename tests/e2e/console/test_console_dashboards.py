@@ -267,6 +267,25 @@ def test_save_after_another_editor_keeps_both_versions(browser: Browser, stack: 
     assert [(item["name"], item["panels"]) for item in listed] == [("Plant (copy)", 1), ("Theirs", 0)]
 
 
+def test_edit_after_a_save_whose_answer_was_lost_is_saved(browser: Browser, stack: FakeStack) -> None:
+    open_editor(browser, stack, create(stack, value_panel("a")))
+    browser.value("""{
+        const send = fetch;
+        window.fetch = async (url, options) => {
+            const response = await send(url, options);
+            if (url.includes('save-dashboard')) {
+                window.fetch = send;
+                throw new TypeError('lost');
+            }
+            return response;
+        };
+    }""")
+    click(browser, "#save")
+    wait_for_text(browser, "#refused", "may not have been saved")
+    browser.value("typeInto('#name', 'Boilers')")
+    assert save(browser, stack)["name"] == "Boilers"
+
+
 @pytest.mark.extended
 def test_list_imports_an_exported_file_duplicates_and_deletes(
     browser: Browser, stack: FakeStack, tmp_path: Path

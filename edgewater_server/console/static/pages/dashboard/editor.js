@@ -13,6 +13,7 @@ import { ArrangeBar, EditablePanel } from "./arranging.js";
 import { toDraftSource, useBoard } from "./data.js";
 import { fillRows } from "./layout.js";
 import { keepsSize, PanelForm } from "./panel_form.js";
+import { isUnanswered, Saver } from "./saving.js";
 import { SharingChoice } from "./sharing_choice.js";
 import { useView, ViewPickers } from "./toolbar.js";
 
@@ -30,9 +31,6 @@ import { useView, ViewPickers } from "./toolbar.js";
 
 // The import of this module waits for its styles, and fails without them.
 await loadStyles(new URL("../../styles/dashboard_editor.css", import.meta.url));
-
-/** The statuses of a request whose answer was lost, on the way from the console or from a proxy. */
-const UNANSWERED = [0, 502, 504];
 
 /**
  * @param {Api.Panel} panel
@@ -173,12 +171,11 @@ function Refusal({ error, onSaveCopy, onDiscard }) {
       <${Button} onClick=${onDiscard}>Discard my changes<//>
     </div>
   `;
-  const isUnanswered = error.status !== undefined && UNANSWERED.includes(error.status);
-  const outcome = isUnanswered ? "This may not have been saved." : "Not saved.";
+  const outcome = isUnanswered(error) ? "This may not have been saved." : "Not saved.";
   return html`
     <div class="notice bad" id="refused" role="alert">
       <p><strong>${outcome}</strong> ${safeText(error.message)}</p>
-      ${isUnanswered && html`<p>You can save again. That makes no second dashboard.</p>`}
+      ${isUnanswered(error) && html`<p>You can save again. That makes no second dashboard.</p>`}
       ${(error.status === 409 || error.status === 404) && choices}
     </div>
   `;
@@ -216,6 +213,7 @@ function toRangeKeys(range) {
 export function Editor({ original, onFinish }) {
   const edited = useDraft(original.dashboard.panels);
   const [newIds] = useState(() => ({ dashboard: makeDashboardId(), copy: makeDashboardId() }));
+  const [saver] = useState(() => new Saver((change) => submit("save-dashboard", change)));
   const [name, setName] = useState(original.dashboard.name);
   const [isShared, setShared] = useState(original.dashboard.shared);
   const [form, setForm] = useState(/** @type {Form | null} */ (null));
@@ -253,7 +251,7 @@ export function Editor({ original, onFinish }) {
       return;
     }
     setSaving(true);
-    const { data: saved, error } = await settle(submit("save-dashboard", change));
+    const { data: saved, error } = await settle(saver.save(change));
     setSaving(false);
     setRefusal(error);
     if (saved) {
