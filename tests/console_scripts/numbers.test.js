@@ -4,6 +4,7 @@ import { makeCellFormat, parseNumber } from "../../edgewater_server/console/stat
 import { getDialRange } from "../../edgewater_server/console/static/pages/dashboard/panels/dial.js";
 import {
   formatDuration,
+  formatExact,
   formatQuantity,
   formatRate,
   formatTicks,
@@ -101,5 +102,21 @@ test("a dial covers the limits, or else the value, and is never empty", () => {
   for (const panel of [{}, { min: 500 }, { max: -500 }]) {
     const { start, end } = getDialRange(panel, { value: 0, low: 0, high: 0 });
     assert.ok(start < end);
+  }
+});
+
+test("an exact number has all its digits", () => {
+  for (const value of [254.71, 83795.367, 0.1 + 0.2, -1 / 3, 1.2345678e-9, 2 ** 53, 0]) {
+    assert.equal(Number(formatExact(value).replaceAll(",", "")), value);
+  }
+  assert.deepEqual([formatExact(12.5, "EUR"), formatExact(12.505, "EUR")], ["12.50", "12.505"]);
+});
+
+test("money has cents, by its code or its sign", () => {
+  for (const unit of ["EUR", "CHF", "USD", "€", "R$", "zł", "kr"]) {
+    assert.deepEqual([formatQuantity(1234.564, unit), formatQuantity(0.3, unit)], ["1,234.56", "0.30"], unit);
+  }
+  for (const unit of ["JPY", "RPM", "kWh", "EUR/kWh", undefined]) {
+    assert.equal(formatQuantity(1234, unit), "1,234", unit);
   }
 });

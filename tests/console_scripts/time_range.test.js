@@ -72,3 +72,10 @@ test("steps go from month to month whatever their lengths, and lead back to this
   assert.deepEqual(february, { from: at("2028-02-01T00:00+01:00"), to: at("2028-03-01T00:00+01:00") });
   assert.deepEqual(step(step(february, 1), 1), { month: "this" });
 });
+
+test("steps from a week of daily values give whole days, and lead back to it", () => {
+  const step = (range, direction) => stepRange(range, direction, at("2026-04-08T11:52+02:00"), BERLIN, 86400);
+  const before = step({ last: 7 * 86400 }, -1);
+  assert.deepEqual(before, { from: at("2026-03-25T00:00+01:00"), to: at("2026-04-01T00:00+02:00") });
+  assert.deepEqual(step(before, 1), { last: 7 * 86400 });
+});

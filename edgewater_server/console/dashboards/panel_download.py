@@ -5,7 +5,7 @@ Limits: LINES_MAX lines of a chart, and VALUES_MAX devices of another panel.
 """
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -42,17 +42,13 @@ VALUES_MAX = 5000
 _TITLE_CHARACTERS_MAX = 150
 
 
-def choose_panels(dashboard: Dashboard, chosen_index: str | None) -> list[Panel]:
-    """Return the panels that share a file with the chosen one, which by default is the first of a job."""
-    groups: dict[str, list[Panel]] = {}
-    for indexes in group_downloads(dashboard):
-        panels = [dashboard.panels[index] for index in indexes]
-        groups |= {str(index): panels for index in indexes}
-
+def choose_panels(dashboard: Dashboard, chosen_index: str | None) -> list[int]:
+    """Return the indexes of the panels that share a file with the chosen one, by default the first of a job."""
+    groups = {str(index): indexes for indexes in group_downloads(dashboard) for index in indexes}
     if not chosen_index:
-        for panels in groups.values():
-            if get_stream(panels[0]):
-                return panels
+        for indexes in groups.values():
+            if get_stream(dashboard.panels[indexes[0]]):
+                return indexes
         raise RejectError("this dashboard shows no results of jobs; choose a panel with panel=")
     if chosen_index not in groups:
         choices = ", ".join([*sorted(groups, key=int), "readings"])
@@ -63,15 +59,23 @@ def choose_panels(dashboard: Dashboard, chosen_index: str | None) -> list[Panel]
 class PanelDownload:
     """A request about a dashboard's range and devices. The constructor raises RejectError if it is invalid.
 
-    For a limited viewer, `dashboard` must have been reduced.
+    For a limited viewer, `dashboard` must have been reduced. `shown_lines` limits charts, by their indexes, to some
+    of their devices and readings.
     """
 
     def __init__(
-        self, dashboard: Dashboard, fleet: Fleet, params: Mapping[str, str], timezone: str, now_s: float
+        self,
+        dashboard: Dashboard,
+        fleet: Fleet,
+        params: Mapping[str, str],
+        timezone: str,
+        now_s: float,
+        shown_lines: Mapping[int, Sequence[tuple[str, str]]],
     ) -> None:
         if params.get("stream"):
             raise RejectError("give either dashboard= or stream=")
         self._dashboard = dashboard
+        self._shown_lines = shown_lines
         self.fleet = fleet
         self._now_s = now_s
         self.view = replace(parse_view(params, dashboard), timezone=timezone)
@@ -83,25 +87,47 @@ class PanelDownload:
         subject = "readings" if panel is None else panel.title or _name_content(panel)
         return f"{self._dashboard.name} {subject}"[:_TITLE_CHARACTERS_MAX]
 
-    def query_table(self, snapshot: InternalSnapshot, panel: Panel) -> pa.Table:
-        """Return the rows of a panel of readings. Raise RejectError if the panel fails, or has none or too many."""
+    def list_panels(self, indexes: Iterable[int]) -> list[Panel]:
+        """Return the panels at `indexes`. A chart that shows only some lines becomes one chart for each of them.
+
+        Raise RejectError if it has no such line, because a limited viewer may get only what the panel shows.
+        """
+        panels: list[Panel] = []
+        for index in indexes:
+            panel = self._dashboard.panels[index]
+            if not isinstance(panel, ChartPanel) or not self._shown_lines.get(index):
+                panels.append(panel)
+                continue
+
+            selector = (panel.selection or self.view.selection).to_selector()
+            for device, name in dict.fromkeys(self._shown_lines[index]):
+                if not device or name not in panel.readings or not self.fleet.is_selected(selector, device):
+                    raise RejectError(f"the chart has no line {quote_value(name)} of {quote_value(device)}")
+                panels.append(msgspec.structs.replace(panel, readings=(name,), device=device, devices=msgspec.UNSET))
+        return panels
+
+    def query_table(self, snapshot: InternalSnapshot, panels: Sequence[Panel]) -> pa.Table:
+        """Return the rows of a panel of readings, or of its lines. Raise RejectError for an error, none or too many."""
+        panel = panels[0]
         is_chart = isinstance(panel, ChartPanel)
         view = replace(self.view, lines=LINES_MAX) if is_chart else replace(self.view, rows=VALUES_MAX)
         # Whether a total is an estimate depends on the bars with which it shares its query.
         chart = find_chart_of(panel, self._dashboard.panels) if isinstance(panel, TotalPanel) else None
-        part = msgspec.structs.replace(self._dashboard, panels=(panel,) if chart is None else (panel, chart))
-        result = query_dashboard(snapshot, self.fleet, part, view, self._now_s)["panels"][0]
+        part = msgspec.structs.replace(self._dashboard, panels=tuple(panels) if chart is None else (panel, chart))
+        results = query_dashboard(snapshot, self.fleet, part, view, self._now_s)["panels"][: len(panels)]
 
-        if "error" in result:
-            raise RejectError(result["error"])
-        if result["more"]:
+        for result in results:
+            if "error" in result:
+                raise RejectError(result["error"])
+        if any(result["more"] for result in results):
             limit = f"{LINES_MAX:,} lines" if is_chart else f"{VALUES_MAX:,} devices"
             raise DownloadTooLargeError(
                 f"the panel has more than {limit}, too many for a download; choose fewer devices"
             )
 
         start_s, end_s = self.span
-        table = build_table(iterate_panel_rows(result, start_s, min(end_s, self._now_s)), self.timezone)
+        rows = (row for result in results for row in iterate_panel_rows(result, start_s, min(end_s, self._now_s)))
+        table = build_table(rows, self.timezone)
         if not table.num_rows:
             raise RejectError("there is nothing to download: the panel has no values for these devices and this time")
         return table
@@ -116,7 +142,7 @@ class PanelDownload:
     def list_devices_by_reading(self) -> dict[str, set[str]]:
         """Return the name of each reading that a panel shows, with the devices for which one does."""
         devices: dict[str, set[str]] = defaultdict(set)
-        for panel in self._dashboard.panels:
+        for panel in self.list_panels(range(len(self._dashboard.panels))):
             for name in list_readings(panel):
                 devices[name].update(self._list_devices(panel))
         return {name: selected for name, selected in devices.items() if selected}

@@ -153,11 +153,7 @@ class _DashboardApi:
         dashboards = self._read_all(request)
         from .store import get_dashboard
 
-        dashboard_id = request.params.get("id", "")
-        if request.visible is not None and dashboard_id not in dashboards:
-            # A limited viewer must not learn whether it exists.
-            raise UnknownDashboardError("no dashboard with this address is shared with your account; ask the operator")
-        return get_dashboard(dashboards, dashboard_id)
+        return get_dashboard(dashboards, request.params.get("id", ""), is_limited=request.visible is not None)
 
     def _open(self, request: DashboardRequest) -> tuple[StoredDashboard, Dashboard]:
         stored = self._read_one(request)
@@ -190,7 +186,11 @@ class _DashboardApi:
         answer = await self._query(request, stored.id, apply_orders(dashboard, names, request.params))
         document = {**_describe_revision(stored), "dashboard": _present(request, dashboard)}
         files = {"downloads": group_downloads(dashboard), "shows_readings": any(map(list_readings, dashboard.panels))}
-        return _respond({**document, **answer, **files, "table_names": names})
+        tables = {
+            "table_names": {index: table_names[0] for index, table_names in names.items()},
+            "table_aliases": {index: table_names[1:] for index, table_names in names.items()},
+        }
+        return _respond({**document, **answer, **files, **tables})
 
     async def get_selection(self, request: DashboardRequest) -> DashboardResponse:
         try:

@@ -71,11 +71,15 @@ class DashboardCache:
         return dashboards
 
 
-def get_dashboard(dashboards: Mapping[str, StoredDashboard], dashboard_id: str) -> StoredDashboard:
-    """Return one of `dashboards`, or raise UnknownDashboardError."""
-    if dashboard_id not in dashboards:
-        raise UnknownDashboardError(f"there is no dashboard {quote_value(dashboard_id)}; it may have been deleted")
-    return dashboards[dashboard_id]
+def get_dashboard(
+    dashboards: Mapping[str, StoredDashboard], dashboard_id: str, *, is_limited: bool = False
+) -> StoredDashboard:
+    """Return one of `dashboards`, or raise UnknownDashboardError. A limited viewer is not told whether it exists."""
+    if dashboard_id in dashboards:
+        return dashboards[dashboard_id]
+    if is_limited:
+        raise UnknownDashboardError("no dashboard with this address is shared with your account; ask the operator")
+    raise UnknownDashboardError(f"there is no dashboard {quote_value(dashboard_id)}; it may have been deleted")
 
 
 def create_dashboard(

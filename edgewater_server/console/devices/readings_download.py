@@ -6,7 +6,7 @@ Limits: those of `query_api.py` and `excel_download.py`, and one download at a t
 """
 
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from typing import IO, Any
@@ -87,10 +87,13 @@ class ReadingDownloads:
                 if "dashboard" not in params:
                     return _write_readings(snapshot.with_timezone(timezone), fleet, params, suffix, style, now_s)
                 dashboard = self._open_dashboard(snapshot, fleet, params)
-                request = PanelDownload(dashboard, fleet, params, timezone, now_s)
+                request = PanelDownload(
+                    dashboard, fleet, params, timezone, now_s, _parse_shown_lines(params, dashboard)
+                )
                 if params.get("panel") == "readings":
                     return _write_panels_readings(snapshot.with_timezone(timezone), request, suffix, style)
-                return _write_panels(snapshot, request, choose_panels(dashboard, params.get("panel")), suffix, style)
+                panels = request.list_panels(choose_panels(dashboard, params.get("panel")))
+                return _write_panels(snapshot, request, panels, suffix, style)
             except QueryTimeoutError:
                 raise RejectError(f"the download took more than {TIMEOUT_S:g} s; {_ADVICE}") from None
 
@@ -100,7 +103,8 @@ class ReadingDownloads:
         if fleet.visible is not None:
             dashboards = {row.id: row for row in dashboards.values() if is_shared(row.document)}
 
-        stored = decode_dashboard(get_dashboard(dashboards, params["dashboard"]).document)
+        row = get_dashboard(dashboards, params["dashboard"], is_limited=fleet.visible is not None)
+        stored = decode_dashboard(row.document)
         shown = stored if fleet.visible is None else reduce_dashboard(stored, fleet)
         return apply_orders(shown, name_tables(stored, shown), params)
 
@@ -114,6 +118,12 @@ class ReadingDownloads:
             yield
         finally:
             self._busy_users.remove(user)
+
+
+def _parse_shown_lines(params: Mapping[str, str], dashboard: Dashboard) -> dict[int, Sequence[tuple[str, str]]]:
+    """Return the lines that `lines.INDEX=` gives for each panel in which the viewer has isolated one."""
+    keys = {index: f"lines.{index}" for index in range(len(dashboard.panels))}
+    return {index: parse_lines(params[key]) for index, key in keys.items() if key in params}
 
 
 def _write_readings(
@@ -169,7 +179,7 @@ def _write_panels(
         style = style._replace(shown_zone=request.timezone)
         file, note = _query_to_file(snapshot, panel.sql, suffix, style, request.bind_query(snapshot, panel))
     else:
-        file = write_table(request.query_table(snapshot, panel), suffix, for_people=style.for_people)
+        file = write_table(request.query_table(snapshot, panels), suffix, for_people=style.for_people)
         note = explain_expired_range(snapshot.with_timezone(request.timezone), request.span[0])
     return Download(file, stem, suffix, _MEDIA_TYPES[suffix], note)
 

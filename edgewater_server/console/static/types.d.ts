@@ -580,6 +580,7 @@ declare namespace Api {
     shows_readings?: boolean;
     /** By the index of each Table, the name that its order has in the URL. A preview has none. */
     table_names?: Record<string, string>;
+    table_aliases?: Record<string, string[]>;
   }
 
   // Deployments

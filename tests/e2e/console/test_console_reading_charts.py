@@ -1,5 +1,6 @@
 """Read charts, totals and maps in a real browser: with the pointer, with a finger, and through the legend."""
 
+import csv
 import math
 import time
 from datetime import UTC, datetime
@@ -11,9 +12,10 @@ import lake
 from lake.tables.aggregate import partials_from
 from tests.e2e.console.plant import build_points, register
 from tests.e2e.console.test_console_dashboards import LAPTOP, PHONE, choose, create, list_texts, open_dashboard
-from tests.e2e.console.test_console_states import wait_for_text
+from tests.e2e.console.test_console_states import click, wait_for_text
 from tests.support.cases import extended_except
 from tests.support.fakes.fake_stack import FakeStack
+from tests.support.services.browser import wait_for_download
 from tests.support.wait import until
 
 DAY_S = 86_400
@@ -21,6 +23,7 @@ START_S = 1_772_323_200  # 2026-03-01 00:00 UTC
 WEEK = f"from={START_S}&to={START_S + 7 * DAY_S}"
 PLUGS = [f"plug-{number:02}" for number in range(1, 13)]
 VANS = ["van-1", "van-2", "van-3"]
+LONG_NAME = "Refrigerated delivery van of the northern depot, with trailer"
 IS_PLOTTED = "$('canvas')?.labels?.length > 0"
 # The numbers of the lines whose colours are on the chart.
 LIST_COLOURS = """(() => {
@@ -64,8 +67,10 @@ def stack(tmp_path_factory):
         north = [(now_s - 60 * age, 48 + age / 500 if age not in (30, 31) else -48) for age in ages]
         east = [(now_s - 60 * age, 11 + age / 300 + number * math.sin(age / 20) / 20) for age in ages]
         series += [(van, "latitude", north), (van, "longitude", east)]
+    series.append(("till", "takings", [(START_S + 3600 * hour, 83795.367 + 1000.25 * hour) for hour in range(3)]))
     write_rows(directory, series)
 
+    register(directory, {"till": {"takings.unit": "EUR"}, "van-1": {"name": LONG_NAME}})
     register(directory, {"*": {"power.unit": "W", "energy.kind": "counter"}, "heater": {"power.kind": "state"}})
     with FakeStack(directory) as fake_stack:
         yield fake_stack
@@ -123,7 +128,81 @@ def test_pointer_and_finger_get_the_values_of_one_day_with_its_date(browser, sta
     assert browser.errors == []
 
 
-def test_twelve_bars_have_twelve_colours_and_the_legend_isolates_one(browser, stack):
+def measure(browser, selector):
+    elements = f"[...document.querySelectorAll({selector!r})]"
+    return browser.value(f"{elements}.map((item) => item.getBoundingClientRect().toJSON())")
+
+
+def download_devices(browser, folder):
+    browser.ask("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(folder))
+    click(browser, "#download")
+    choose(browser, "#downloading", "CSV")
+    rows = csv.DictReader(wait_for_download(folder, "*.csv").read_text("utf-8-sig").splitlines())
+    return [row["device"] for row in rows]
+
+
+def test_link_of_charts_keeps_the_isolated_line_and_the_zone_and_earlier_gives_whole_days(browser, stack, tmp_path):
+    stack.console.timezone = None
+    open_charts(browser, stack, ["plug-01", "plug-02"], f"{WEEK}&interval=86400")
+    own_zone = browser.value("Intl.DateTimeFormat().resolvedOptions().timeZone")
+    choose(browser, ".legend", "plug-02")
+    browser.value("navigator.clipboard.writeText = async (text) => { window.copied = text; }")
+    click(browser, "#copy-link")
+    link = browser.value("window.copied")
+
+    browser.ask("Emulation.setTimezoneOverride", timezoneId="Pacific/Chatham")
+    try:
+        browser.open(link, width=LAPTOP[0], height=LAPTOP[1])
+        browser.until(IS_PLOTTED)
+        assert list_texts(browser, "#span")[0].endswith(own_zone)
+    finally:
+        browser.ask("Emulation.setTimezoneOverride", timezoneId="")
+    assert list_texts(browser, ".legend [aria-pressed=true]") == ["plug-02"]
+    assert set(download_devices(browser, tmp_path)) == {"plug-02"}
+
+    choose(browser, "#range", "1 week")
+    wait_for_text(browser, "#span", "to now")
+    click(browser, "[aria-label=Earlier]")
+    browser.until("$('#span').textContent.match(/00:00/g)?.length === 2")
+
+
+def test_pointer_has_the_stored_number_and_a_total_its_cents_or_its_reason(browser, stack):
+    panels = [{"kind": "chart", "readings": ["takings"]}, {"kind": "total", "reading": "takings", "device": "till"}]
+    dashboard = create(stack, *panels)
+    open_dashboard(browser, stack, f"{dashboard}&from={START_S}&to={START_S + 2 * 3600}")
+    browser.until(IS_PLOTTED)
+    wait_for_readout(browser, 0.01, "till 83,795.367 EUR")
+    assert list_texts(browser, ".figure") == ["2,000.50 EUR"]
+
+    choose(browser, "#days", "Yesterday")
+    wait_for_text(browser, "[data-kind=total]", "no reading since 1 Mar")
+
+
+def test_map_of_the_past_says_that_its_dots_are_current_and_a_phone_shows_whole_names(browser, stack):
+    open_dashboard(browser, stack, f"{create(stack, {'kind': 'map', 'tracks': False})}&{WEEK}", PHONE)
+    wait_for_text(browser, ".notes", "The dots show where the devices are now.")
+    wait_for_text(browser, ".map-frame", LONG_NAME)
+    frame, *names, buttons = measure(browser, ".map-frame, .leaflet-tooltip, .leaflet-control-zoom")
+    for box in names:
+        assert min(box["left"] - frame["left"], frame["right"] - box["right"], box["top"] - frame["top"]) > -1
+        assert box["left"] >= buttons["right"] or box["top"] >= buttons["bottom"]
+
+    click(browser, "#edit")
+    click(browser, "#add")
+    browser.until("$('#panel-form[open]') !== null")
+    dialog, footer = measure(browser, "#panel-form, #panel-form form > .bar")
+    assert dialog["bottom"] - footer["bottom"] < 2, "the form would show below its buttons"
+    browser.value("window.confirm = () => true; $('#cancel').click()")
+
+
+def test_device_list_breaks_neither_a_short_name_nor_a_value(browser, stack):
+    browser.open(f"{stack.url}/devices.html?q=plug-01", width=1000, height=800)
+    wait_for_text(browser, ".last-value", "167")
+    browser.value("$('td.below').append('a long state '.repeat(100))")
+    assert {box["height"] < 30 for box in measure(browser, "td.top-left a, .last-value .digits")} == {True}
+
+
+def test_twelve_bars_have_twelve_colours_and_the_legend_isolates_one(browser, stack, tmp_path):
     open_dashboard(browser, stack, f"{create(stack, {'kind': 'chart', 'readings': ['energy'], 'width': 12})}&{WEEK}")
     browser.until(IS_PLOTTED)
     assert browser.value(LIST_COLOURS) == list(range(1, 13))
@@ -131,6 +210,12 @@ def test_twelve_bars_have_twelve_colours_and_the_legend_isolates_one(browser, st
 
     choose(browser, ".legend", "plug-08")
     until(lambda: browser.value(LIST_COLOURS) == [8], what="one line")
+    click(browser, "#share")
+    browser.until("$('#sharing input') !== null")
+    browser.open(browser.value("$('#sharing input').value"), width=LAPTOP[0], height=LAPTOP[1])
+    browser.until(IS_PLOTTED)
+    assert browser.value(LIST_COLOURS) == [8]
+    assert download_devices(browser, tmp_path) == ["plug-08"] * 7
     choose(browser, ".legend", "plug-08")
     until(lambda: len(browser.value(LIST_COLOURS)) == 12, what="all lines")
     assert browser.errors == []

@@ -75,6 +75,8 @@ def test_customer_sorts_the_warm_deliveries_to_the_top_and_sees_them_marked(brow
     assert list_texts(browser, "th button") == ["time", "device", "max temp", "shop name"]
     assert browser.value(r"/^\d+ \w+, \d\d:\d\d$/.test($('tbody td').textContent)")
     assert list_marked(browser) == []
+    wait_for_text(browser, ".notes", "This list has the first 200 of 233 rows.")
+    browser.until("Math.abs(innerHeight - 24 - $('.panel').getBoundingClientRect().bottom) < 2")
 
     browser.value("$('th button').focus()")
     press(browser, "Tab")
@@ -111,19 +113,37 @@ def test_customer_sorts_the_warm_deliveries_to_the_top_and_sees_them_marked(brow
     assert (list_violations(browser), browser.errors) == ([], [])
 
 
+def test_wall_display_keeps_its_order_and_legible_rows_when_a_table_is_renamed(browser, stack):
+    other = TABLE | {"columns": ["max_temp"], "width": 6}
+    document = {"version": 9, "name": "Deliveries", "last_s": 30 * 86_400}
+    panels = [TABLE | {"title": "Stops", "width": 6}, other]
+    identifier = call(stack, "do/save-dashboard", {"dashboard": document | {"panels": panels}})["id"]
+    open_dashboard(browser, stack, f"{identifier}&wall&sort.stops=beyond:desc:ts", (1280, 800))
+    browser.until("location.search.includes('sort.max_temp-shop_name=beyond')")
+
+    document["panels"] = [panels[0] | {"title": "Shops"}, other]
+    call(stack, "do/save-dashboard", {"id": identifier, "revision": 1, "dashboard": document})
+    wait_for_text(browser, "#board h2", "Shops")
+    wait_for_first_shop(browser, 240)
+    assert "beyond" in browser.value("location.search")
+    assert browser.value("parseFloat(getComputedStyle($('td')).fontSize)") >= 14
+
+
 @pytest.mark.extended
 def test_operators_link_shows_a_customer_the_rows_beyond_limits_first(browser, stack, tmp_path, monkeypatch):
     panels = [{"kind": "sql", "sql": "SELECT 1", "show": "number"}, TABLE | {"title": "Stops"}]
     document = {"version": 9, "name": "Deliveries", "shared": True, "last_s": 30 * 86_400, "panels": panels}
     identifier = call(stack, "do/save-dashboard", {"dashboard": document})["id"]
     open_dashboard(browser, stack, identifier, LAPTOP)
-    wait_for_text(browser, "[data-kind=table] .notes", "34 more not shown. Among them are 3 rows beyond the limits.")
+    wait_for_text(
+        browser, "[data-kind=table] .notes", "first 200 of 234 rows. Among the others are 3 rows beyond the limits."
+    )
 
     choose(browser, "[data-kind=table] thead", "device")
     wait_for_first_shop(browser, 243)
     click(browser, ".beyond-first input")
     wait_for_first_shop(browser, 240)
-    wait_for_text(browser, "[data-kind=table] .notes", "34 more not shown. The download")
+    wait_for_text(browser, "[data-kind=table] .notes", "first 200 of 234 rows. The download")
     link = browser.value("location.search").removeprefix("?id=")
 
     monkeypatch.setattr(password_files, "_SCRYPT_MEMORY", {"n": 2, "r": 1})
@@ -137,7 +157,7 @@ def test_operators_link_shows_a_customer_the_rows_beyond_limits_first(browser, s
 
     # A wall display has room for a few rows only.
     open_dashboard(browser, stack, f"{identifier}&wall&sort.stops=desc:shop_name&last={242.5 * 3600}", LAPTOP)
-    wait_for_text(browser, "[data-kind=table] .notes", "Among them are 2 rows beyond the limits.")
+    wait_for_text(browser, "[data-kind=table] .notes", "Among the others are 2 rows beyond the limits.")
     assert browser.errors == []
 
 

@@ -7,12 +7,12 @@ import { addSelection, buildLine, LINES_MAX, summarizeLine } from "../shared/cha
 import { listDevices, loadCharts, omitDevices } from "../shared/chart_loading.js";
 import { settle, usePageTitle, useRequest } from "../shared/hooks.js";
 import { explainParts, placeLine } from "../shared/line_periods.js";
-import { getValueAt } from "../shared/lines.js";
+import { getExactValue, getSampleAt } from "../shared/lines.js";
 import { copyText, showToast } from "../shared/messages.js";
-import { countOf, formatFixed, formatValue } from "../shared/numbers.js";
+import { countOf, formatExact, formatFixed, formatValue } from "../shared/numbers.js";
 import { showPage } from "../shared/page.js";
 import { Plot } from "../shared/plot.js";
-import { Legend, swatch, useIsolation } from "../shared/plot_legend.js";
+import { ISOLATION_KEY, Legend, swatch, useIsolation } from "../shared/plot_legend.js";
 import { html, useLayoutEffect, useMemo, useState } from "../shared/preact.js";
 import { describeRange, getShortfall, RangePicker, zoomTo } from "../shared/range_picker.js";
 import { describeStep, explainChart, getRefreshInterval } from "../shared/reading_charts.js";
@@ -22,6 +22,7 @@ import { StateTimeline } from "../shared/state_timeline.js";
 import { listDeviceDelays, useOverview } from "../shared/status.js";
 import { hiddenHeading, Table } from "../shared/table.js";
 import { deviceLink, onPhone, safeText, soft } from "../shared/text.js";
+import { ZONE_PARAMS } from "../shared/time.js";
 import { parseRange } from "../shared/time_range.js";
 import { changeUrl, useUrlParams } from "../shared/url.js";
 import { Button, Choice, ErrorNotice, handleSubmit, handleValue, Warnings } from "../shared/widgets.js";
@@ -76,6 +77,16 @@ function listOffers({ device, readings, register = {}, decoded_name: decodedName
 }
 
 /**
+ * @param {Row} row
+ * @param {number} cursorAt
+ */
+function formatCursorValue({ line, name }, cursorAt) {
+  const sample = getSampleAt(line, cursorAt);
+  const exact = getExactValue(sample);
+  return exact == null ? formatValue(sample?.value, [], name) : formatExact(exact);
+}
+
+/**
  * @param {number | null} cursorAt
  * @param {Statistic} statistic A phone has room only for this one.
  * @param {(reading: Reading) => void} onRemove
@@ -95,15 +106,17 @@ function buildColumns(cursorAt, statistic, onRemove) {
     heading,
     slot: key === statistic ? "bottom-left" : undefined,
     isNumber: true,
-    cell: (row) =>
-      !hasTimeline(row) && [onPhone(`${heading.toLowerCase()} `), formatValue(row.total[key], [], row.name)],
+    cell: (row) => {
+      const text = key === "mean" ? formatValue(row.total.mean, [], row.name) : formatExact(row.total[key]);
+      return !hasTimeline(row) && [onPhone(`${heading.toLowerCase()} `), text];
+    },
   }));
   return [
     { heading: "Reading", slot: "top-left", cell: describeLine },
     {
       heading: "At the cursor",
       isNumber: true,
-      cell: ({ line, name }) => cursorAt && formatValue(getValueAt(line, cursorAt), [], name),
+      cell: (row) => cursorAt && formatCursorValue(row, cursorAt),
     },
     ...totals,
     {
@@ -161,6 +174,7 @@ function ChartsAndTable({ charts, statistic, onRemove }) {
         ...history,
         line: {
           ...placeLine(buildLine(history, statistic, charts.from, style), charts),
+          id: history.device,
           label: history.label,
           unit: history.unit,
           readingName: history.name,
@@ -204,12 +218,32 @@ function ChartsAndTable({ charts, statistic, onRemove }) {
 }
 
 /**
- * The file has the range and the interval that are on the screen.
+ * Leave out the lines that share a plot with one of the isolated device.
+ * @param {History[]} histories
+ * @param {string | null} isolatedDevice
+ */
+function listDrawn(histories, isolatedDevice) {
+  const isolated = histories.filter((history) => history.device === isolatedDevice && !hasTimeline(history));
+  const names = new Set(isolated.map(({ name }) => name));
+  return histories.filter((history) => isolated.includes(history) || hasTimeline(history) || !names.has(history.name));
+}
+
+function copyLink() {
+  const url = new URL(location.href);
+  for (const [key, value] of Object.entries(ZONE_PARAMS)) {
+    url.searchParams.set(key, value);
+  }
+  copyText(url.href);
+}
+
+/**
+ * The file has the lines, the range and the interval that are on the screen.
  * @param {{ charts: Charts }} props
  */
 function ChartDownload({ charts: { histories, from, to, step } }) {
-  const params = { lines: encodeLines(histories), interval: String(step) };
-  const lineCount = countOf(histories.length, "line");
+  const drawn = listDrawn(histories, useUrlParams().get(ISOLATION_KEY));
+  const params = { lines: encodeLines(drawn), interval: String(step) };
+  const lineCount = countOf(drawn.length, "line");
   const label = `${lineCount}: the mean, lowest and highest value of every ${describeStep(step)}`;
   return html`
     <${DownloadButton} range=${{ from, to }} selection=${{}} label=${label} contents=${[{ name: "Chart", params }]} />
@@ -400,12 +434,12 @@ function ChartsPage() {
       : "No line yet. Add a reading below.";
   return html`
     <div class="top"><h1>${safeText(title)}</h1><p class="soft" id="span">${describeRange(range, interval)}</p></div>
-    <div class="bar"><${RangePicker} range=${range} /></div>
+    <div class="bar"><${RangePicker} range=${range} interval=${interval} /></div>
     <div class="bar">
       <${LineOptions} interval=${interval} statistic=${statistic} />
       <div class="bar end">
         ${shown && html`<${ChartDownload} charts=${shown} />`}
-        <${Button} onClick=${() => copyText(location.href)}>Copy link<//>
+        <${Button} id="copy-link" onClick=${copyLink}>Copy link<//>
       </div>
     </div>
     <section id="lines">

@@ -42,6 +42,7 @@ const ROWS_STEP = 100;
 const ROWS_MAX = 1000;
 const READINGS_SHOWN = 3;
 const LIST_AGE_MAX_S = 120;
+const DURATION = /(\d[\d.,]{0,9} (?:ms|s|min|h|days?)\b)/;
 
 /**
  * @param {Api.ListedDevice} entry
@@ -51,25 +52,32 @@ const LIST_AGE_MAX_S = 120;
 function lastValues({ device, readings, more_readings, controls = [], register }, values, query) {
   const known = new Map(Object.hasOwn(values, device) ? Object.entries(values[device]) : []);
   const names = [...new Set(readings.includes(query) ? [query, ...readings] : readings)];
-  const shown = names.slice(0, READINGS_SHOWN).map((name) => {
+  const shown = names.slice(0, READINGS_SHOWN).map((name, index, { length }) => {
     const latest = known.get(name);
     const unit = register?.[`${name}.unit`];
     const value = latest && html` ${valueWithUnit(latest.value, unit, [], name)}<${Age} at=${latest.at} />`;
-    return html`<span class="last-value">${soft(safeText(name))}${value}</span>`;
+    return html`<span class="last-value">${soft(safeText(name))}${value}${index < length - 1 && ","}</span>`;
   });
   const hidden = names.length - shown.length + (more_readings ?? 0);
   const controlNames = [controls.length === 1 ? "control " : "controls ", safeText(controls.join(", "))];
   return [
-    joinWith(", ", shown),
+    joinWith(" ", shown),
     hidden > 0 && soft(` and ${hidden} more`),
     controls.length > 0 && soft([shown.length > 0 && "; ", controlNames]),
   ];
 }
 
+/** @param {string} text */
+function keepDurationsWhole(text) {
+  return text
+    .split(DURATION)
+    .map((part, index) => (index % 2 ? html`<span class="whole">${part}</span>` : safeText(part)));
+}
+
 /** @param {Api.ListedDevice} entry */
 function stateCell({ trouble, severity, muted_until: mutedUntil, connection }) {
   if (trouble) {
-    const text = html`<span>${safeText(trouble)}${muteNote(mutedUntil)}</span>`;
+    const text = html`<span>${keepDurationsWhole(trouble)}${muteNote(mutedUntil)}</span>`;
     return html`<span class="line">${severityMark(severity ?? null)}${text}</span>`;
   }
   return connection === "offline" && soft("offline, which is expected");

@@ -14,6 +14,7 @@ import { DAY_S } from "./calendar.js";
  * @property {number} [step] The usual length of a period.
  * @property {boolean} [isMonthly]
  * @property {string} [label]
+ * @property {string} [id] What a link calls the line. Without it, that is its label.
  * @property {string} [unit]
  * @property {string} [readingName]
  * @property {number | null} [low]
@@ -208,4 +209,34 @@ export function getSampleAt(line, time) {
  */
 export function getValueAt(line, time) {
   return getSampleAt(line, time)?.value ?? null;
+}
+
+/** @param {Line} line */
+export function getLineId({ id, label }) {
+  return id ?? label ?? "";
+}
+
+/**
+ * Return the plots as they are to be drawn. A plot that lacks the isolated line keeps all of its own.
+ * @template {{ lines: Line[] }} P
+ * @param {P[]} plots
+ * @param {string | null} id
+ * @returns {P[]}
+ */
+export function isolateLine(plots, id) {
+  return plots.map((plot) => {
+    const lines = plot.lines.filter((line) => getLineId(line) === id);
+    return lines.length ? { ...plot, lines } : plot;
+  });
+}
+
+/**
+ * Return the number that was stored or counted for a period, or null if its value is a mean or an estimate.
+ * @param {Period | undefined} sample
+ */
+export function getExactValue(sample) {
+  if (!sample || sample.quality === "estimated" || sample.min !== sample.max) {
+    return null;
+  }
+  return sample.min ?? sample.value; // The mean of equal values has the noise of their sum.
 }

@@ -12,6 +12,10 @@ const COORDINATE_MAX = 360;
 const COORDINATE_NAME = /(^|[^a-z])(latitude|longitude|lat(?!.[mun]?s$)|lon|lng|long$)(?![a-z])/;
 const COORDINATE_UNIT = /^° ?[NESW]$/;
 
+const CURRENCY_CODES = new Set(Intl.supportedValuesOf("currency"));
+const CURRENCY_SIGN = /^([A-Z]{0,2}\$|[€£₹₽₺₴₪₱฿]|kr\.?|Fr\.|zł|Kč|[Ee]uros?)$/;
+const CURRENCIES_WITHOUT_CENTS = ["CLP", "ISK", "JPY", "KRW", "PYG", "UGX", "VND", "XAF", "XOF"];
+
 /** @type {Intl.NumberFormat[]} Creating a formatter is slow, so there is one for each number of decimals. */
 const fixedFormats = [];
 const exactFormat = new Intl.NumberFormat("en", { maximumSignificantDigits: 17 });
@@ -39,12 +43,34 @@ export function formatValue(value, limits = [], name = "", unit = "") {
   if (value == null) {
     return MISSING;
   }
-  const rounded = roundValue(value, limits, Math.abs(value) <= COORDINATE_MAX && isCoordinate(name, unit));
-  const size = Math.abs(rounded);
+  return formatExact(roundValue(value, limits, Math.abs(value) <= COORDINATE_MAX && isCoordinate(name, unit)));
+}
+
+/**
+ * Format a number with all of its digits.
+ * @param {number | null | undefined} value
+ */
+export function formatExact(value, unit = "") {
+  if (value == null) {
+    return MISSING;
+  }
+  const size = Math.abs(value);
   if (size === 0) {
     return "0";
   }
-  return size < PLAIN_MIN || size >= PLAIN_MAX ? rounded.toExponential() : exactFormat.format(rounded);
+  if (size < PLAIN_MIN || size >= PLAIN_MAX) {
+    return value.toExponential();
+  }
+  return hasCents(unit) && isWholeCents(value) ? formatFixed(value, 2) : exactFormat.format(value);
+}
+
+/** @param {number} value */
+function isWholeCents(value) {
+  return Number(value.toFixed(2)) === value;
+}
+
+function hasCents(unit = "") {
+  return CURRENCY_SIGN.test(unit) || (CURRENCY_CODES.has(unit) && !CURRENCIES_WITHOUT_CENTS.includes(unit));
 }
 
 /**
@@ -148,9 +174,10 @@ export function clamp(number, low, high) {
  * @param {(number | null)[]} limits
  */
 export function formatQuantity(value, unit, limits = [], name = "") {
-  const isMoney = /^[€$£]$/.test(unit ?? "") && limits.every((limit) => limit == null);
-  if (isMoney && value != null && Math.abs(value) >= 1 && Math.abs(value) < PLAIN_MAX) {
-    return formatFixed(value, 2);
+  if (value && hasCents(unit) && limits.every((limit) => limit == null) && Math.abs(value) < PLAIN_MAX) {
+    if (Math.abs(value) >= 1 || isWholeCents(value)) {
+      return formatFixed(value, 2);
+    }
   }
   return formatValue(value, limits, name, unit ?? "");
 }

@@ -1,11 +1,15 @@
 // The keys of a chart's legend. Choosing one shows only its line, and choosing it again shows all.
 
+import { getLineId, isolateLine } from "./lines.js";
 import { describeStyle } from "./plot_options.js";
 import { html, useMemo, useState } from "./preact.js";
 import { safeText } from "./text.js";
+import { changeUrl, useUrlParams } from "./url.js";
 
 /** @import { Line } from "./lines.js" */
-/** @typedef {{ label: string | null, toggle: (line: Line) => void }} Isolation */
+/** @typedef {{ id: string | null, toggle: (line: Line) => void }} Isolation */
+
+export const ISOLATION_KEY = "only";
 
 /** @param {number} style */
 export function swatch(style) {
@@ -14,23 +18,25 @@ export function swatch(style) {
 }
 
 /**
- * Return the plots as they are to be drawn. A plot that lacks the isolated line keeps all of its own.
- * A line is known by its label, because its place and colour may change with a refresh.
+ * Return the plots as they are to be drawn. A line is known by its id, because its place may change with a refresh.
  * @template {{ lines: Line[] }} P
  * @param {P[]} plots
+ * @param {string | null} urlKey The parameter that holds the isolated line, or null for a chart that has no link.
  * @returns {[P[], Isolation]}
  */
-export function useIsolation(plots) {
-  const [label, setLabel] = useState(/** @type {string | null} */ (null));
-  const shown = useMemo(
-    () =>
-      plots.map((plot) => {
-        const lines = plot.lines.filter((line) => line.label === label);
-        return lines.length ? { ...plot, lines } : plot;
-      }),
-    [plots, label],
-  );
-  return [shown, { label, toggle: (line) => setLabel(line.label === label ? null : (line.label ?? null)) }];
+export function useIsolation(plots, urlKey = ISOLATION_KEY) {
+  const params = useUrlParams();
+  const [unlinkedId, setUnlinkedId] = useState(/** @type {string | null} */ (null));
+  const id = urlKey ? params.get(urlKey) : unlinkedId;
+  const toggle = (/** @type {Line} */ line) => {
+    const next = getLineId(line) === id ? null : getLineId(line);
+    if (urlKey) {
+      changeUrl([urlKey], next === null ? {} : { [urlKey]: next });
+    } else {
+      setUnlinkedId(next);
+    }
+  };
+  return [useMemo(() => isolateLine(plots, id), [plots, id]), { id, toggle }];
 }
 
 /** @param {{ line: Line, among: Line[], isolation: Isolation }} props `among` has all lines of its plot. */
@@ -40,8 +46,8 @@ export function LineKey({ line, among, isolation }) {
     return html`<span class="line-key">${content}</span>`;
   }
 
-  const isIsolated = line.label === isolation.label;
-  const isHidden = !isIsolated && among.some(({ label }) => label === isolation.label);
+  const isIsolated = getLineId(line) === isolation.id;
+  const isHidden = !isIsolated && among.some((other) => getLineId(other) === isolation.id);
   return html`
     <button
       type="button"

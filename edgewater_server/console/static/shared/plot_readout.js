@@ -1,9 +1,10 @@
-// The box beside the pointer or above the finger, with a chart's values and their date.
+// The box beside the pointer or above the finger, with a chart's values and their date. Only means and estimates
+// are rounded.
 
 import { qualifyBar } from "./counter_use.js";
 import { describePeriod } from "./line_periods.js";
-import { getSampleAt } from "./lines.js";
-import { clamp, formatValue } from "./numbers.js";
+import { getExactValue, getSampleAt } from "./lines.js";
+import { clamp, formatExact } from "./numbers.js";
 import { swatch } from "./plot_legend.js";
 import { html, useLayoutEffect, useRef } from "./preact.js";
 import { GUESSED } from "./reading_kinds.js";
@@ -40,11 +41,14 @@ function place(box, { x, y, isFinger }) {
 function Row({ line, sample, heading }) {
   const { label, unit, readingName, low = null, high = null } = line;
   const { value, min, max } = sample;
-  const format = (/** @type {number | undefined} */ number) => formatValue(number, [low, high], readingName);
-  const figure = value == null ? "unknown" : valueWithUnit(value, unit, [low, high], readingName);
+  const exact = getExactValue(sample);
+  let figure = value == null ? "unknown" : valueWithUnit(value, unit, [low, high], readingName);
+  if (exact != null) {
+    figure = [formatExact(exact, unit), unit && [" ", html`<small>${safeText(unit)}</small>`]];
+  }
   const time = describePeriod(sample);
   const remarks = [
-    min !== max && `${format(min)} to ${format(max)}`,
+    min !== max && `${formatExact(min, unit)} to ${formatExact(max, unit)}`,
     sample.is_guessed && GUESSED,
     time !== heading && time,
   ];

@@ -3,6 +3,6 @@
 
 import { h } from "preact";
 
-export { render } from "preact";
-export { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+export { createContext, render } from "preact";
+export { useContext, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 export const html = htm.bind(h);

@@ -139,15 +139,16 @@ function RangeMenu({ options, range, onDates }) {
 /**
  * @param {object} props
  * @param {TimeRange} props.range
+ * @param {number} [props.interval] The one that the user has chosen for the chart.
  * @param {number} [props.usualLength] A length to offer beside the presets.
  * @param {boolean} [props.offersDates] Whether fixed times are offered too, which a dashboard cannot save.
  */
-export function RangePicker({ range, usualLength, offersDates = true }) {
+export function RangePicker({ range, interval, usualLength, offersDates = true }) {
   const [isChoosingDates, setChoosingDates] = useState(false);
-  const span = resolveNow(range);
+  const span = resolveNow(range, interval);
   const length = "last" in range ? range.last : undefined;
   const lengths = [...new Set([...PRESETS.keys(), usualLength ?? 3600, length ?? 3600])].sort((a, b) => a - b);
-  const step = (/** @type {-1 | 1} */ direction) => chooseRange(stepRange(range, direction, now(), zone));
+  const step = (/** @type {-1 | 1} */ direction) => chooseRange(stepRange(range, direction, now(), zone, interval));
 
   useWindowEvent("keydown", ({ key }) => {
     if (key === "Escape" && isZoomed() && !document.querySelector("dialog[open], .wall")) {

@@ -9,16 +9,20 @@ export const configuredZone = globalThis.consoleSettings?.timezone ?? null;
 /** The zone of all times on the pages. */
 export const zone = chooseZone();
 
+/** What a shared link needs, so that a browser in another zone shows the same times and days. */
+export const ZONE_PARAMS = /** @type {Record<string, string>} */ (configuredZone ? {} : { zone });
+
 /** A value shows its age from here on. Below it, the age would change constantly and say little. */
 export const RECENT_S = 60;
 
 let clockOffsetS = 0;
 
 function chooseZone() {
-  if (configuredZone) {
+  const wanted = configuredZone ?? new URLSearchParams(globalThis.location?.search).get("zone");
+  if (wanted) {
     try {
-      new Intl.DateTimeFormat("en", { timeZone: configuredZone });
-      return configuredZone;
+      new Intl.DateTimeFormat("en", { timeZone: wanted });
+      return wanted;
     } catch {
       // This browser does not know the zone. The pages name the one that they use instead.
     }

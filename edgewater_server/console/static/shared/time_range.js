@@ -72,6 +72,14 @@ export function resolveRange(range, now, zone) {
 }
 
 /**
+ * @param {number} length
+ * @param {number} interval
+ */
+function showsDays(length, interval) {
+  return interval >= DAY_S || length > HOURLY_LENGTH_MAX_S;
+}
+
+/**
  * Return the times that a page shows. With an interval of days, a range that follows the clock starts at midnight.
  * @param {TimeRange} range
  * @param {number} now
@@ -81,7 +89,7 @@ export function resolveRange(range, now, zone) {
  */
 export function resolveShownRange(range, now, zone, interval = 0) {
   const { from, to } = resolveRange(range, now, zone);
-  const needsMidnight = "last" in range && (interval >= DAY_S || range.last > HOURLY_LENGTH_MAX_S);
+  const needsMidnight = "last" in range && showsDays(range.last, interval);
   return { from: needsMidnight ? Math.max(0, getStartOfDay(from, zone)) : from, to };
 }
 
@@ -108,10 +116,14 @@ function isSameSpan(first, second) {
  * @param {-1 | 1} direction
  * @param {number} now
  * @param {string} zone
+ * @param {number} interval The one that the user has chosen, if any.
  * @returns {TimeRange}
  */
-export function stepRange(range, direction, now, zone) {
-  const span = resolveRange(range, Math.floor(now / 60) * 60, zone);
+export function stepRange(range, direction, now, zone, interval = 0) {
+  const span = { ...resolveShownRange(range, Math.floor(now / 60) * 60, zone, interval) };
+  if ("last" in range && showsDays(range.last, interval)) {
+    span.to = getStartOfDay(span.from, zone, Math.ceil(range.last / DAY_S)); // Without the running day.
+  }
   const length = span.to - span.from;
   const days = (length + getOffset(span.to, zone) - getOffset(span.from, zone)) / DAY_S;
   const isWholeDays = days > 0 && Number.isInteger(days);
@@ -125,6 +137,9 @@ export function stepRange(range, direction, now, zone) {
     if (isSameSpan(moved, resolveRange(named, now, zone))) {
       return named;
     }
+  }
+  if (direction === 1 && isWholeDays && showsDays(length, interval) && moved.to === getStartOfDay(now, zone)) {
+    return { last: days * DAY_S };
   }
   const hasCaughtUp = direction === 1 && moved.to <= now && now - moved.to < ZOOM_MIN_S;
   return hasCaughtUp ? { last: length } : moved;

@@ -13,7 +13,7 @@ import { safeText } from "../../shared/text.js";
 import { changeUrl, useUrlParams } from "../../shared/url.js";
 import { Button, ErrorNotice, Warnings } from "../../shared/widgets.js";
 import { useBoard } from "./data.js";
-import { listDownloads } from "./downloads.js";
+import { encodeShownLines, listDownloads } from "./downloads.js";
 import { DelayBanner, WallStatus } from "./freshness.js";
 import { Panel } from "./panel.js";
 import { ShareDialog } from "./share_dialog.js";
@@ -53,8 +53,15 @@ function LeaveWallButton() {
   return html`<${Button} id="leave" onClick=${leaveWall}>Leave wall display<//>`;
 }
 
-/** @param {{ answer: Api.DashboardData, range: TimeRange, focusesEdit: boolean, onEdit: () => void }} props */
-function ViewerButtons({ answer, range, focusesEdit, onEdit }) {
+/**
+ * @param {object} props
+ * @param {Api.DashboardData} props.answer
+ * @param {import("./downloads.js").GetData} props.getData
+ * @param {TimeRange} props.range
+ * @param {boolean} props.focusesEdit
+ * @param {() => void} props.onEdit
+ */
+function ViewerButtons({ answer, getData, range, focusesEdit, onEdit }) {
   const { id, dashboard, device, site, devices } = answer;
   const [isSharing, setSharing] = useState(false);
   useLayoutEffect(() => {
@@ -69,7 +76,7 @@ function ViewerButtons({ answer, range, focusesEdit, onEdit }) {
         range=${range}
         selection=${{ device, site, devices }}
         label=${describeSelection(answer)}
-        contents=${listDownloads(answer, useView())}
+        contents=${listDownloads(answer, useView(), encodeShownLines(answer, getData, useUrlParams()))}
       />
       <${Button} id="share" onClick=${() => setSharing(true)}>Share<//>
       ${useIsEditor() && html`<${Button} id="edit" onClick=${onEdit}>Edit<//>`}
@@ -117,7 +124,15 @@ function Viewer({ id, wasEdited, editorError, onEdit }) {
   const edit = () => onEdit({ id, revision, dashboard });
   const buttons = isWall
     ? html`<div id="wall-status"><${LeaveWallButton} /><${WallStatus} board=${board} /></div>`
-    : html`<${ViewerButtons} answer=${answer} range=${range} focusesEdit=${wasEdited} onEdit=${edit} />`;
+    : html`
+      <${ViewerButtons}
+        answer=${answer}
+        getData=${board.getData}
+        range=${range}
+        focusesEdit=${wasEdited}
+        onEdit=${edit}
+      />
+    `;
   return html`
     <div class="board-head">
       <div class="top">

@@ -6,6 +6,7 @@ import { html } from "../../shared/preact.js";
 import { Age, mark, safeLines, safeText } from "../../shared/text.js";
 import { isOutside } from "../../shared/value_tiles.js";
 import { getJobDelays } from "./freshness.js";
+import { getIsolationKey, IsolationKey } from "./isolation.js";
 import { AlarmsPanel } from "./panels/alarms.js";
 import { Body } from "./panels/body.js";
 import { ChartPanel } from "./panels/chart.js";
@@ -84,7 +85,9 @@ export function Panel({ panel, result, isLoading, answer, onZoom, editing }) {
         ${result && "at" in result && html`<${Age} at=${result.at} />`}
       </header>
       <div class="body" inert=${Boolean(editing)}>
-        <${Content} panel=${panel} result=${result} answer=${answer} onZoom=${onZoom} />
+        <${IsolationKey.Provider} value=${getIsolationKey(panel, answer)}>
+          <${Content} panel=${panel} result=${result} answer=${answer} onZoom=${onZoom} />
+        <//>
       </div>
       ${editing?.corner}
     </section>

@@ -4,8 +4,10 @@ import { isLimited } from "../../shared/audience.js";
 import { settle } from "../../shared/hooks.js";
 import { html, useRef, useState } from "../../shared/preact.js";
 import { joinWith, safeText } from "../../shared/text.js";
-import { buildUrl } from "../../shared/url.js";
+import { ZONE_PARAMS } from "../../shared/time.js";
+import { buildUrl, useUrlParams } from "../../shared/url.js";
 import { Button, Dialog, Field } from "../../shared/widgets.js";
+import { pickIsolations } from "./isolation.js";
 import { useView } from "./toolbar.js";
 
 /** @param {{ name: string, href: string }} props */
@@ -41,7 +43,8 @@ export function SharedTables({ panels }) {
 /** @param {{ id: string, dashboard: Api.Dashboard, onClose: () => void }} props */
 export function ShareDialog({ id, dashboard, onClose }) {
   const { range, selection, showsAll, orders } = useView();
-  const params = { id, ...range, ...selection, ...orders, ...(showsAll && { all: "" }) };
+  const isolations = pickIsolations(useUrlParams());
+  const params = { id, ...range, ...selection, ...orders, ...isolations, ...(showsAll && { all: "" }), ...ZONE_PARAMS };
   const exportUrl = buildUrl("api/dashboard-export", { id });
   const audience = dashboard.shared
     ? "Each customer sees their own devices."
@@ -51,7 +54,7 @@ export function ShareDialog({ id, dashboard, onClose }) {
     <${Dialog} id="sharing" class="sheet" aria-label="Share" onClose=${onClose}>
       <div class="fields">
         <h2>Share this dashboard</h2>
-        <p class="soft">The links keep the time range and the devices. They do not replace signing in.</p>
+        <p class="soft">The links keep what is on the screen. They do not replace signing in.</p>
         ${!isLimited && html`<p class="soft">${audience}</p>`}
         ${!isLimited && dashboard.shared && html`<${SharedTables} panels=${dashboard.panels} />`}
         <${SharedLink} name="Link" href=${getLink()} />

@@ -22,15 +22,29 @@ export function formatOrder({ order, isBeyondFirst }) {
 }
 
 /**
+ * Return the index of the Table that an order names. A dashboard's only Table keeps its order through any edit.
+ * @param {string} name
+ * @param {Api.DashboardData} answer
+ */
+function findTable(name, { table_names: names = {}, table_aliases: aliases = {} }) {
+  const indexes = Object.keys(names);
+  if (indexes.length === 1) {
+    return indexes[0];
+  }
+  return indexes.find((index) => names[index] === name || aliases[index].includes(name));
+}
+
+/**
  * An old link or an edit can leave an order whose column is gone, and the server would refuse it for good. An order
- * that has a Table's index gets its name, which the links to share need.
+ * that has a Table's index or title gets its name, which outlasts both.
  * @param {import("./data.js").View} view
  * @param {Api.DashboardData} answer
  */
-export function tidyOrders({ orders = {} }, { dashboard, table_names: names = {} }) {
+export function tidyOrders({ orders = {} }, answer) {
   for (const [key, text] of Object.entries(orders)) {
-    const [index, name] = Object.entries(names).find((pair) => pair.includes(key.slice("sort.".length))) ?? [];
-    const columns = dashboard.panels[Number(index)]?.columns;
+    const index = findTable(key.slice("sort.".length), answer);
+    const name = index && answer.table_names?.[index];
+    const columns = answer.dashboard.panels[Number(index)]?.columns;
     const column = parseOrder(text).order.replace(/^\w+:/, "");
     if (!columns || !["ts", "device", ...columns].includes(column)) {
       changeUrl([key]);

@@ -112,7 +112,7 @@ def test_download_has_the_rows_and_dates_of_the_panel(snapshot: InternalSnapshot
     zone = "America/Chicago"
     fleet = FleetReader().read(snapshot)
     days, unsure = (
-        JobDownload(PanelDownload(dashboard, fleet, {}, zone, NOW_S), dashboard.panels).build_query(snapshot)
+        JobDownload(PanelDownload(dashboard, fleet, {}, zone, NOW_S, {}), dashboard.panels).build_query(snapshot)
         for dashboard in map(build_dashboard, ("days", "built_months"))
     )
     assert days is not None

@@ -94,6 +94,19 @@ def test_customer_gets_each_column_only_for_their_devices_in_its_panels(download
     assert '"plant-cost-2024-03-15.csv"' in answer.headers["content-disposition"]
 
 
+def test_isolated_line_narrows_the_file_and_cannot_widen_it(page):
+    chart = {"kind": "chart", "stream": COST["stream"], "readings": ["cost"]}
+    shared = share(page, [chart], version=6)
+    narrow = share(page, [chart | {"devices": "oak-1"}], version=6)
+
+    def download_line(dashboard, device, name):
+        return get(page, "oak", "download", dashboard=dashboard, **{"lines.0": f'[["{device}", "{name}"]]'})
+
+    assert [row[1:] for row in read_rows(download_line(shared, "oak-2", "cost"))[1:]] == [["oak-2", "3"]]
+    for line in ((shared, "elm-1", "cost"), (shared, "oak-1", "margin"), (narrow, "oak-2", "cost")):
+        assert "the chart has no line" in download_line(*line).json()["error"]
+
+
 def test_workbook_has_local_times_numbers_and_no_formula(download):
     answer = download("oak", format="xlsx", zone="Europe/Berlin")
     cells = (

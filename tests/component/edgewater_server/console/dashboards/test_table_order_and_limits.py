@@ -144,12 +144,19 @@ def test_named_order_stays_with_its_table_when_panels_are_moved_or_hidden(page):
         order = {"sort.warm-stops.2": "desc:max_temp"}
         for user in ("anna", "oak"):
             answer = get(page, user, "dashboard-data", id=shared, **order).json()
-            indexes = {name: int(index) for index, name in answer["table_names"].items()}
+            indexes = {names[0]: int(index) for index, names in answer["table_aliases"].items()}
             assert list_stops(answer["panels"][indexes["warm-stops.2"]])[:2] == [0, 2]
-            assert list_stops(answer["panels"][indexes["stop-max_temp-took-small"]])[:2] == [7, 6]
+            assert list_stops(answer["panels"][0 if panels[0] is OF_VIEW else -1])[:2] == [7, 6]
 
         _, *rows = read_rows(get(page, "oak", "download", dashboard=shared, panel=indexes["warm-stops.2"], **order))
         assert [row[2] for row in rows[:2]] == ["0", "2"]
+
+
+def test_name_in_a_link_outlasts_a_new_title(page):
+    name = get(page, "anna", "dashboard-data", id=share(page, [TABLE | {"title": "Stops"}])).json()["table_names"]["0"]
+    renamed = share(page, [TABLE | {"title": "Deliveries"}])
+    answer = get(page, "oak", "dashboard-data", id=renamed, **{f"sort.{name}": "desc:max_temp"}).json()
+    assert list_stops(answer["panels"][0])[:2] == [0, 2]
 
 
 @pytest.mark.parametrize("rows_max", [2, 200])

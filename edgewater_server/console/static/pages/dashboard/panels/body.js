@@ -1,6 +1,6 @@
 // A panel's content and the notes below it. Nobody can scroll a wall display, so there the content is made to fit.
 
-import { useLatest } from "../../../shared/hooks.js";
+import { useLatest, useWindowEvent } from "../../../shared/hooks.js";
 import { formatFixed } from "../../../shared/numbers.js";
 import { html, useLayoutEffect, useRef } from "../../../shared/preact.js";
 import { describeUrgent } from "../../../shared/value_tiles.js";
@@ -8,6 +8,8 @@ import { matchFigures, matchFiguresByRow } from "./figure_sizes.js";
 
 const TYPE_SCALES = [1, 0.85, 0.72, 0.6, 0.5];
 const LONG_LIST_SCALE = 0.72;
+const TABLE_FONT_PIXELS_MIN = 14;
+const PAGE_MARGIN_PIXELS = 24;
 /** The legends of states, from the most to the least detailed, with the type scales at which they are worth keeping. */
 const LEGENDS = [
   { legends: "each", scales: [1] },
@@ -24,6 +26,36 @@ function overflowsSideways(element) {
 /** @param {Element} element */
 function overflowsDownwards(element) {
   return element.scrollHeight > element.clientHeight + 1;
+}
+
+/**
+ * Let a table that has no panel below it grow into the empty rest of the window.
+ * @param {HTMLElement} panel
+ * @param {HTMLElement} content
+ */
+function growTable(panel, content) {
+  const table = content.querySelector("table");
+  const board = panel.closest("body:not(.editing, .wall) #board");
+  const { scrollTop } = content;
+  content.style.removeProperty("--room");
+  if (!table || !board) {
+    return;
+  }
+  const { bottom } = panel.getBoundingClientRect();
+  const spare = innerHeight - scrollY - bottom - PAGE_MARGIN_PIXELS;
+  if (spare > 0 && board.getBoundingClientRect().bottom - bottom < 1) {
+    content.style.setProperty("--room", `${Math.min(table.offsetHeight + 1, content.offsetHeight + spare)}px`);
+    content.scrollTop = scrollTop;
+  }
+}
+
+/**
+ * Return the smallest scale at which a table can be read from afar. It loses rows before it gets smaller.
+ * @param {HTMLElement} panel
+ */
+function findTableScale(panel) {
+  const pixels = Number.parseFloat(getComputedStyle(panel.parentElement ?? panel).fontSize);
+  return TYPE_SCALES.findLast((scale) => scale * pixels >= TABLE_FONT_PIXELS_MIN) ?? 1;
 }
 
 /**
@@ -44,10 +76,13 @@ function fitContent(panel, content, writeNotes) {
   }
   writeNotes(0);
   panel.dataset.legends = "each";
+  setScale(1);
+  growTable(panel, content);
   if (!document.body.classList.contains("wall")) {
-    setScale(1);
     return;
   }
+
+  const tableScale = content.querySelector("table") ? findTableScale(panel) : null;
   const findScale = (/** @type {number[]} */ scales, /** @type {() => boolean} */ fits) =>
     scales.find((scale) => {
       setScale(scale);
@@ -55,16 +90,18 @@ function fitContent(panel, content, writeNotes) {
     });
   for (const { legends, scales } of LEGENDS) {
     panel.dataset.legends = legends;
-    if (findScale(scales, () => !isTooTall() && !overflowsSideways(content))) {
+    const legible = scales.filter((scale) => scale >= (tableScale ?? 0));
+    if (findScale(legible, () => !isTooTall() && !overflowsSideways(content))) {
       return;
     }
   }
 
   if (rows.length < 2) {
+    findScale(TYPE_SCALES, () => !isTooTall() && !overflowsSideways(content));
     return;
   }
   findScale(
-    TYPE_SCALES.filter((scale) => scale <= LONG_LIST_SCALE),
+    TYPE_SCALES.filter((scale) => scale <= (tableScale ?? LONG_LIST_SCALE)),
     () => !overflowsSideways(content),
   );
   for (let last = rows.length - 1; last > 0 && isTooTall(); last--) {
@@ -79,7 +116,7 @@ function fitContent(panel, content, writeNotes) {
  * @param {number} [props.leftOut] The number of items that the server has left out.
  * @param {number} [props.urgent] The number of items that are in alarm or out of limits, shown or not.
  * @param {number} [props.shown] The number of items that the server has sent.
- * @param {(hiddenRows: number) => string | false} [props.describeMissing] It replaces the note on `urgent`.
+ * @param {(hiddenRows: number) => string} [props.describeMissing] It replaces the notes on `leftOut` and `urgent`.
  * @param {(string | false | undefined)[]} [props.notes]
  * @param {Children} [props.children]
  */
@@ -89,10 +126,10 @@ export function Body({ source, leftOut = 0, urgent = 0, shown = 0, describeMissi
   // The notes take space themselves, so they are written while the content is measured and not in a later render.
   const writeNotes = (/** @type {number} */ hiddenRows) => {
     const missing = leftOut + hiddenRows;
-    const missingNote = missing > 0 && `${formatFixed(missing)} more not shown.`;
-    const urgentNote =
-      missing > 0 && (describeMissing?.(hiddenRows) ?? describeUrgent(urgent, Math.max(1, shown - hiddenRows)));
-    const sentences = [missingNote, urgentNote, ...notes].filter(Boolean);
+    const missingNotes = describeMissing
+      ? [describeMissing(hiddenRows)]
+      : [`${formatFixed(missing)} more not shown.`, describeUrgent(urgent, Math.max(1, shown - hiddenRows))];
+    const sentences = [...(missing > 0 ? missingNotes : []), ...notes].filter(Boolean);
     footer.current?.replaceChildren(...(sentences.length ? [sentences.join(" ")] : []));
   };
   const fit = useLatest(() => {
@@ -102,6 +139,7 @@ export function Body({ source, leftOut = 0, urgent = 0, shown = 0, describeMissi
       matchFiguresByRow(panel);
     }
   });
+  useWindowEvent("resize", () => fit.current());
   useLayoutEffect(() => fit.current(), [source, leftOut, String(notes)]);
   useLayoutEffect(() => {
     const observer = new ResizeObserver(() => requestAnimationFrame(() => fit.current()));

@@ -2,17 +2,18 @@
 
 import { CounterUse } from "../../../shared/counter_use.js";
 import { describePeriod, explainParts, placeLine } from "../../../shared/line_periods.js";
-import { findPeriod, getSampleAt, getValueAt, lineFromBuckets } from "../../../shared/lines.js";
+import { findPeriod, getSampleAt, getValueAt, isolateLine, lineFromBuckets } from "../../../shared/lines.js";
 import { formatDuration } from "../../../shared/numbers.js";
 import { Plot } from "../../../shared/plot.js";
 import { LineKey, useIsolation } from "../../../shared/plot_legend.js";
-import { html, useMemo, useState } from "../../../shared/preact.js";
+import { html, useContext, useMemo, useState } from "../../../shared/preact.js";
 import { explainPeriods, lineFromCounter, lineFromStates, nameHeldState } from "../../../shared/reading_kinds.js";
 import { getStateColour } from "../../../shared/state_colours.js";
 import { listStateKeys, StateTimeline } from "../../../shared/state_timeline.js";
 import { useIsEditor } from "../../../shared/status.js";
 import { Age, mark, safeText, valueWithUnit } from "../../../shared/text.js";
 import { isBeyond } from "../../../shared/value_tiles.js";
+import { IsolationKey } from "../isolation.js";
 import { Body, emptyNote } from "./body.js";
 import { hasEnded, rowDate, sumReach } from "./dates.js";
 import { ShowAll } from "./show_all.js";
@@ -72,7 +73,7 @@ function describeCursor(plots, cursorAt) {
 /** @param {{ plots: LabelledPlot[], onZoom?: ((span: Span) => void) | null }} props */
 export function Plots({ plots, onZoom }) {
   const [cursorAt, setCursorAt] = useState(/** @type {number | null} */ (null));
-  const [drawn, isolation] = useIsolation(plots);
+  const [drawn, isolation] = useIsolation(plots, useContext(IsolationKey));
   const charts = drawn.map(
     (plot) => html`
       ${
@@ -111,6 +112,28 @@ function findCommonLimits(readings) {
 /** @param {Api.ChartResult} result */
 function listReadings({ lines, states = [], counters = [] }) {
   return [...lines, ...states, ...counters];
+}
+
+/** @param {Api.Reading} reading */
+function identifyReading({ device, name }) {
+  return `${device}:${name}`;
+}
+
+/**
+ * Return the device and the name of each reading on the screen, or null if the chart has no line `isolatedId`.
+ * @param {Api.ChartResult} result
+ * @param {string} isolatedId
+ */
+export function listShownReadings(result, isolatedId) {
+  const plots = buildPlots(result);
+  const all = plots.flatMap(({ lines }) => lines);
+  if (!all.some(({ id }) => id === isolatedId)) {
+    return null;
+  }
+  const drawn = isolateLine(plots, isolatedId).flatMap(({ lines }) => lines);
+  const hiddenIds = all.filter((line) => !drawn.includes(line)).map(({ id }) => id);
+  const shown = listReadings(result).filter((reading) => !hiddenIds.includes(identifyReading(reading)));
+  return shown.map(({ device, name }) => [device, name]);
 }
 
 /**
@@ -153,6 +176,7 @@ function buildLines(result) {
   const drawn = readings.filter((reading) => !("steps" in reading) || reading.is_numeric);
   return drawn.map((reading, style) => {
     const legend = {
+      id: identifyReading(reading),
       label: labelReading(reading, readings),
       readingName: reading.name,
       unit: reading.unit,

@@ -26,6 +26,8 @@ const LABELS_MAX = 12;
 /** Dots that are closer would hide each other, so they become one. */
 const GROUP_PIXELS = 14;
 const GROUP_NAMES_MAX = 4;
+/** From the centre of a dot to its name. */
+const NAME_GAP = 14;
 const POPUP_MARGIN = 6;
 const POPUP_OPTIONS = { maxWidth: 240, maxHeight: 180, autoPan: false };
 const RADIANS = Math.PI / 180;
@@ -124,6 +126,7 @@ export class LeafletMap {
     map.on("movestart", () => this.#isMovingItself || this.#setMoved(true));
     // The first view ends its zoom before Leaflet can draw on the map.
     map.whenReady(() => map.on("zoomend", () => this.#drawDots()));
+    map.on("moveend tooltipopen", () => this.#revealNames());
     map.on("popupopen", ({ popup }) => {
       this.#popup = popup;
       this.#revealPopup();
@@ -183,6 +186,27 @@ export class LeafletMap {
       const hasNames = this.#markers.length <= LABELS_MAX;
       styleDot(dot, group, hasNames);
       labelDot(dot, group, hasNames);
+    }
+    this.#revealNames();
+  }
+
+  /** Move the names that the frame or the zoom buttons would cut off: sideways, or below their dots. */
+  #revealNames() {
+    const frame = this.#map.getContainer().getBoundingClientRect();
+    const buttons = this.#map.zoomControl.getContainer()?.getBoundingClientRect();
+    for (const dot of this.#dots.values()) {
+      const name = dot.getTooltip()?.getElement();
+      if (!name?.isConnected || name.classList.contains("map-count")) {
+        continue;
+      }
+      name.style.translate = "";
+      if (this.#map.getBounds().contains(dot.getLatLng())) {
+        const box = name.getBoundingClientRect();
+        const down = box.top < frame.top ? box.height + 2 * NAME_GAP : 0;
+        const leftEdge = buttons && box.top + down < buttons.bottom ? buttons.right + POPUP_MARGIN : frame.left;
+        const right = Math.max(leftEdge - box.left, Math.min(0, frame.right - box.right));
+        name.style.translate = `${right}px ${down}px`;
+      }
     }
   }
 

@@ -66,7 +66,7 @@ export default function MapPanel({ result, answer }) {
   const isPast = hasEnded(result);
   const notes = [
     note,
-    isPast && tracks.length > 0 && "The dots show where the devices are now.",
+    isPast && markers.length > 0 && "The dots show where the devices are now.",
     isEditor && !TILES && NO_TILES,
     lacksTiles && "Some of the background map could not be loaded.",
   ];

@@ -105,14 +105,18 @@ function BeyondFirst({ count, sorting: { isBeyondFirst, change } }) {
 }
 
 /**
- * Say how many of the rows that are not shown are beyond their limits.
+ * Say how many rows are listed, and how many of the others are beyond their limits.
  * @param {Api.TableResult} result
  * @param {number} hiddenRows The last ones, for which a wall display has no room.
  */
-function describeMissing({ rows, beyond }, hiddenRows) {
+function describeMissing({ rows, more, beyond }, hiddenRows) {
   const shown = rows.slice(0, rows.length - hiddenRows);
   const missing = beyond - shown.filter(({ states }) => states.includes("low") || states.includes("high")).length;
-  return missing > 0 && `Among them ${missing === 1 ? "is" : "are"} ${countOf(missing, "row")} beyond the limits.`;
+  const listed = `This list has the first ${formatFixed(shown.length)} of ${countOf(rows.length + more, "row")}.`;
+  if (missing <= 0) {
+    return listed;
+  }
+  return `${listed} Among the others ${missing === 1 ? "is" : "are"} ${countOf(missing, "row")} beyond the limits.`;
 }
 
 /**

@@ -4,6 +4,7 @@ import { html } from "../../../shared/preact.js";
 import { adviseDeclaring, describeGaps, GUESSED, qualifyTotal } from "../../../shared/reading_kinds.js";
 import { useIsEditor } from "../../../shared/status.js";
 import { Age, deviceLink, mark } from "../../../shared/text.js";
+import { formatDateAndTime } from "../../../shared/time.js";
 import { describeAlarm, Figure } from "../../../shared/value_tiles.js";
 import { hasEnded, sumReach } from "./dates.js";
 import { DeviceList } from "./value.js";
@@ -26,6 +27,24 @@ function explainUndeclared(totals, isEditor) {
   return isEditor ? `${reason} If it is a meter’s running total, set ${name}.kind=counter.` : reason;
 }
 
+/**
+ * Say why a counter has no total. It counts between two readings.
+ * @param {Total} item
+ * @param {Api.ValuesResult} result
+ */
+function explainUnknown({ at, value }, result) {
+  if (result.is_job_result) {
+    return "the sum is not a finite number";
+  }
+  if (result.from > result.at) {
+    return "the time range has not begun";
+  }
+  if (at != null && at <= result.from) {
+    return `no reading since ${formatDateAndTime(at)}`;
+  }
+  return typeof value === "string" ? "its last value is not a number" : "too few readings around this time range";
+}
+
 /** @param {{ result: Api.ValuesResult }} props */
 export function TotalPanel({ result }) {
   const isEditor = useIsEditor();
@@ -34,7 +53,8 @@ export function TotalPanel({ result }) {
   const remark = [explainUndeclared(totals, isEditor), advice].filter(Boolean).join(" ");
 
   const renderItem = (/** @type {Total} */ item) => {
-    const gaps = describeGaps(item.use);
+    const isUnknown = item.use.total == null && item.counts !== "no";
+    const gaps = isUnknown ? explainUnknown(item, result) : describeGaps(item.use);
     const showsAge = !hasEnded(result) && item.at != null && item.at < result.to;
     const total = item.use.total ?? "unknown";
     const figure =
