@@ -757,6 +757,7 @@ declare namespace Api {
     value: string;
     meaning: string;
     several: boolean;
+    selects_table: boolean;
     rows: string[][];
   }
   interface FilePreview {

@@ -69,8 +69,12 @@ function FormatAnswer({ answer: { field, value, meaning, several, rows }, action
 
 /** @param {{ question: Api.Question<Api.FormatAnswer>, actions: Actions }} props */
 export function FormatQuestion({ question: { subject, answers }, actions }) {
+  const isTableChoice = answers.some((answer) => answer.selects_table);
+  const text = isTableChoice
+    ? "Which one should be imported?"
+    : "This cannot be detected from the file. Which is correct?";
   return html`
-    <${Question} subject=${subject} text="This cannot be detected from the file. Which is correct?">
+    <${Question} subject=${subject} text=${text}>
       ${answers.map((answer) => html`<li><${FormatAnswer} answer=${answer} actions=${actions} /></li>`)}
     <//>
   `;
