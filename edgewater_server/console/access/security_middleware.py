@@ -19,7 +19,7 @@ HEADERS = {
     "cross-origin-resource-policy": "same-origin",
     "referrer-policy": "no-referrer",
     "x-content-type-options": "nosniff",
-    "cache-control": "no-cache",
+    "cache-control": "no-store",  # With no-cache, Back shows the stored answers of the browser's previous user.
 }
 LOOPBACK_NAMES = ("127.0.0.1", "localhost", "::1")
 _DATA_PATH_PREFIXES = ("/api/", "/grafana/")

@@ -20,6 +20,18 @@
   applyTheme();
   systemIsDark.addEventListener("change", applyTheme);
 
+  // A page that Back restores from memory may have the data of a user who has signed out since.
+  addEventListener("pagehide", (event) => {
+    if (event.persisted) {
+      root.style.display = "none";
+    }
+  });
+  addEventListener("pageshow", (event) => {
+    if (event.persisted) {
+      location.reload();
+    }
+  });
+
   // Until the modules have run, the styles show that the page is loading, or that one of them did not arrive.
   root.dataset.scripts = "loading";
   const noteFailedScript = (/** @type {Event} */ event) => {
