@@ -180,8 +180,9 @@ class ConsoleApp:
 
     @property
     def has_pending_work(self) -> bool:
-        """Whether a client would lose something if the process ended now: an upload, an import or a snapshot."""
-        return self._imports.has_files or self._arrow_api.has_snapshots
+        """Whether a client would lose something if the process ended now: an upload, import, snapshot or sign-in."""
+        sso = self.app.access.single_sign_on
+        return self._imports.has_files or self._arrow_api.has_snapshots or (sso is not None and sso.has_pending_flows)
 
     def get_snapshot(self) -> InternalSnapshot:
         """Return the lake's latest snapshot. Raise StopError if there is no lake or nothing has been written yet."""
@@ -216,7 +217,8 @@ class ConsoleApp:
 
     async def _get_page(self, name: str, _: Request) -> Response:
         headers = allow_images_from(self.map_tiles.origin) if self.map_tiles and name == "dashboard" else None
-        return HTMLResponse(self._pages.build_page(name), headers=headers)
+        sso = self.app.access.single_sign_on
+        return HTMLResponse(self._pages.build_page(name, sso.start_url if sso else None), headers=headers)
 
     async def _get_asset(self, request: Request) -> Response:
         file = self._pages.find_file(request.path_params["address"])

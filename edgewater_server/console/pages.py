@@ -6,6 +6,7 @@ so a browser keeps them until Edgewater is upgraded, and never mixes the files o
 """
 
 import hashlib
+import html
 import posixpath
 import re
 from functools import cached_property
@@ -90,8 +91,8 @@ class ConsolePages:
                     modules.append(path)
         return modules
 
-    def build_page(self, name: str) -> str:
-        """Return the HTML of one of PAGES."""
+    def build_page(self, name: str, sso_url: str | None = None) -> str:
+        """Return the HTML of one of PAGES. `sso_url` is the address that starts single sign-on."""
         title, module = PAGES[name]
         first, *imported = self._list_modules(f"pages/{module}")
         # The addresses are relative, because a proxy may serve the console below a sub-path.
@@ -106,6 +107,8 @@ class ConsolePages:
         ]
         if name != "signin":
             tags.append('<script src="settings.js" defer></script>')
+        elif sso_url is not None:
+            tags.append(f'<meta name="sso-url" content="{html.escape(sso_url)}">')
         tags.append(f'<script src="{base}{first}" type="module"></script>')
         return _DOCUMENT.format(title=title, name=name, tags="\n".join(tags))
 

@@ -5,6 +5,9 @@
 The stored roles are `look` (viewer) and `change` (editor). Users choose these passwords themselves, so hashing is five
 times as expensive as for the random passwords in `ca/sensor_passwords.py`.
 
+A user with single sign-on has `sso$SALT` in the place of the hash. The first sign-in appends `$DIGEST`, of the issuer
+and the subject. The salt keeps earlier sessions from becoming valid again when the same person is linked anew.
+
 Viewers who are limited to some devices are only in `console-limited-users`, with their percent-encoded selector in the
 place of the role.
 
@@ -14,9 +17,12 @@ had users never opens by losing them. The empty file `console-had-users` keeps i
 Limits: USERS_MAX users. Verifying a password takes 16 MiB, and half a second on a small CPU.
 """
 
+import hashlib
+import json
 import logging
 import os
 import re
+import secrets
 import unicodedata
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -54,6 +60,7 @@ USERS_MAX = 100
 PASSWORD_CHARACTERS_MIN = 8
 PASSWORD_CHARACTERS_MAX = 200
 _NAME = re.compile(r"[A-Za-z0-9_.@+-]{1,64}\Z")
+_SSO_MARKER = re.compile(r"sso\$[0-9a-f]{16}(?:\$[0-9a-f]{64})?")
 _SCRYPT_COST = 5
 _MALFORMED = "is malformed; remove the line, then run `edgewater console password NAME{options}`"
 
@@ -62,11 +69,22 @@ log = logging.getLogger("edgewater.console")
 
 @dataclass(frozen=True, slots=True)
 class ConsoleUser:
-    """A user's role and password hash. A viewer with a `limit` sees only the devices that it selects."""
+    """A user's role, and password hash or marker. A viewer with a `limit` sees only the devices that it selects."""
 
     role: Role
     scrypt: str
     limit: Selector | None = None
+
+    @property
+    def has_sso(self) -> bool:
+        """Whether the user has single sign-on, and so no password."""
+        return self.scrypt.startswith("sso$")
+
+    @property
+    def identity_digest(self) -> str | None:
+        """The digest of the provider's account that the first single sign-on has linked."""
+        parts = self.scrypt.split("$")
+        return parts[2] if self.has_sso and len(parts) == 3 else None
 
 
 def has_users(directory: Path) -> bool:
@@ -101,7 +119,7 @@ def _read_unlimited_users(directory: Path) -> dict[str, ConsoleUser]:
     users = read_password_file(
         directory / FILE,
         _MALFORMED.format(options=""),
-        is_valid=lambda role, scrypt: role in ROLES and is_password_hash(scrypt),
+        is_valid=lambda role, scrypt: role in ROLES and _is_credential(scrypt),
     )
     return {name: ConsoleUser(cast("Role", role), scrypt) for name, (role, scrypt) in users.items()}
 
@@ -110,11 +128,15 @@ def _read_limited_users(directory: Path) -> dict[str, ConsoleUser]:
     users = read_password_file(
         directory / LIMITED_FILE,
         _MALFORMED.format(options=" --devices SELECTOR"),
-        is_valid=lambda limit, scrypt: _is_stored_limit(limit) and is_password_hash(scrypt),
+        is_valid=lambda limit, scrypt: _is_stored_limit(limit) and _is_credential(scrypt),
     )
     return {
         name: ConsoleUser("look", scrypt, parse_selector(unquote(limit))) for name, (limit, scrypt) in users.items()
     }
+
+
+def _is_credential(field: str) -> bool:
+    return is_password_hash(field) or _SSO_MARKER.fullmatch(field) is not None
 
 
 def _is_stored_limit(field: str) -> bool:
@@ -134,21 +156,17 @@ def _parse_limit(devices: str) -> Selector | None:
 
 
 def set_password(
-    directory: Path, name: str, password: str, role: Role | None = None, devices: str | None = None
+    directory: Path, name: str, password: str | None, role: Role | None = None, devices: str | None = None
 ) -> ConsoleUser:
     """Add a user or change a password. Raise RejectError if an argument is invalid.
 
     Without `role`, an existing user keeps the role, and a new user is a viewer, or an editor if there is none. The
     selector `devices` makes the user a limited viewer, and "all" removes the limit. Without it, the limit stays.
+    If `password` is None, the user gets single sign-on instead, and is not yet linked to an account of the provider.
     """
     if _NAME.match(name) is None:
         raise RejectError(f"invalid user name {quote_value(name)}: use up to 64 ASCII letters, digits, and _ . @ + -")
-    if not PASSWORD_CHARACTERS_MIN <= len(password) <= PASSWORD_CHARACTERS_MAX or not password.isprintable():
-        raise RejectError(
-            f"a password must have {PASSWORD_CHARACTERS_MIN} to {PASSWORD_CHARACTERS_MAX} characters on one line; "
-            "three unrelated words make a good one"
-        )
-    password_hash = hash_password(_normalize(password), _SCRYPT_COST)
+    credential = f"sso${secrets.token_hex(8)}" if password is None else _hash_new_password(password)
 
     with lock_password_file(directory / FILE):
         users = read_users(directory)
@@ -156,24 +174,68 @@ def set_password(
             advice = "`edgewater console revoke NAME` removes one"
             raise LimitError("users of the console", len(users), USERS_MAX, advice)
 
+        if password is None and (twin := _find_sso_name(users, name)) not in (None, name):
+            raise RejectError(f"{twin} has single sign-on already, which ignores case; write the name that way")
+
         has_editor = any(other.role == "change" for other in users.values())
-        user = users.get(name, ConsoleUser("look" if has_editor else "change", password_hash))
+        user = users.get(name, ConsoleUser("look" if has_editor else "change", credential))
         if devices is not None:
             user = replace(user, role="look", limit=_parse_limit(devices))
         if role == "change" and user.limit is not None:
             raise RejectError(f"an editor cannot be limited to {user.limit}; use `--role viewer` or `--devices all`")
 
-        users[name] = replace(user, role=role or user.role, scrypt=password_hash)
+        users[name] = replace(user, role=role or user.role, scrypt=credential)
         _write_users(directory, users, name)
         if name == FIRST_USER:
             _remove_outdated_first_password(directory, password)
     return users[name]
 
 
-def _remove_outdated_first_password(directory: Path, password: str) -> None:
+def _hash_new_password(password: str) -> str:
+    if not PASSWORD_CHARACTERS_MIN <= len(password) <= PASSWORD_CHARACTERS_MAX or not password.isprintable():
+        raise RejectError(
+            f"a password must have {PASSWORD_CHARACTERS_MIN} to {PASSWORD_CHARACTERS_MAX} characters on one line; "
+            "three unrelated words make a good one"
+        )
+    return hash_password(_normalize(password), _SCRYPT_COST)
+
+
+def _remove_outdated_first_password(directory: Path, password: str | None) -> None:
     file = directory / FIRST_PASSWORD_FILE
-    if file.exists() and file.read_bytes().strip() != password.encode():
+    if file.exists() and (password is None or file.read_bytes().strip() != password.encode()):
         remove_file(file)
+
+
+def link_identity(directory: Path, issuer: str, subject: str, claimed_name: str | None) -> tuple[str, ConsoleUser]:
+    """Return the name and the user of a provider's account. Raise RejectError if there is none.
+
+    An account that is new is linked to the user `claimed_name`, if that one has single sign-on and no account yet.
+    """
+    digest = hashlib.sha256(json.dumps([issuer, subject]).encode()).hexdigest()
+    with lock_password_file(directory / FILE):
+        users = read_users(directory)
+        for linked_name, user in users.items():
+            if user.identity_digest == digest:
+                return linked_name, user
+
+        name = None if claimed_name is None else _find_sso_name(users, claimed_name)
+        if name is None:
+            raise RejectError(f"{quote_value(claimed_name)} is not a user with single sign-on")
+        if users[name].identity_digest is not None:
+            raise RejectError(
+                f"{name} is linked to another account of the provider; if this is the same person, run "
+                f"`edgewater console password {name} --sso`"
+            )
+
+        users[name] = replace(users[name], scrypt=f"{users[name].scrypt}${digest}")
+        _write_users(directory, users, name)
+    return name, users[name]
+
+
+def _find_sso_name(users: Mapping[str, ConsoleUser], wanted: str) -> str | None:
+    if not wanted.isascii():  # In lower case, the Kelvin sign would match the letter k.
+        return None
+    return next((name for name, user in users.items() if user.has_sso and name.lower() == wanted.lower()), None)
 
 
 def set_limit(directory: Path, name: str, devices: str) -> ConsoleUser:
@@ -239,9 +301,11 @@ def _write_marker(directory: Path) -> None:
 def verify_password(password: str, user: ConsoleUser | None) -> bool:
     """Return True if `password` is correct for `user`.
 
-    An unknown user (None) is checked against a dummy hash, so the response time does not reveal who has an account.
+    An unknown user (None) or one with single sign-on is checked against a dummy hash, so the response time does not
+    reveal who has an account.
     """
-    return password_matches(_normalize(password), UNMATCHABLE_HASH if user is None else user.scrypt, _SCRYPT_COST)
+    stored_hash = UNMATCHABLE_HASH if user is None or user.has_sso else user.scrypt
+    return password_matches(_normalize(password), stored_hash, _SCRYPT_COST)
 
 
 def _normalize(password: str) -> str:

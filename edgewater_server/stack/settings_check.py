@@ -19,6 +19,7 @@ from edgewater.settings.loading import load_settings
 from edgewater.settings.project import read_project_timezone
 from edgewater.settings.sections import has_variable_location, import_settings_class
 from edgewater.settings.toml_file import TomlFile
+from edgewater_server.console.access.oidc_config import parse_oidc_config
 from edgewater_server.console.access.proxy import parse_proxy_config
 from edgewater_server.console.map_tiles import parse_map_tiles
 from edgewater_server.stack_files.configuration import StackConfig
@@ -63,6 +64,7 @@ def load_sections(file: Path | None) -> dict[str, Any]:
             elif section == "console":
                 parse_proxy_config(settings[section])
                 parse_map_tiles(settings[section])
+                parse_oidc_config(settings[section])
     with errors_in_section(file, "project"):
         read_project_timezone(file)
     with errors_in_section(file, "display"):

@@ -27,6 +27,18 @@ class ConsoleSettings:
     admin_password_file: str = setting(
         "", help="file with a password for the user admin, who is created at a start if there has never been a user"
     )
+    oidc_issuer: str = setting(
+        "",
+        help="issuer of the OpenID Connect provider for single sign-on, such as https://id.example.com/realms/plant; "
+        "it needs url",
+    )
+    oidc_client_id: str = setting("", help="client id of the console at that provider")
+    oidc_client_secret: str = setting("", secret=True, help="client secret of the console at that provider")
+    oidc_claim: str = setting(
+        "email",
+        choices=("email", "preferred_username"),
+        help="claim that must match the name of a user at the first single sign-on; an email must be verified",
+    )
     map_tiles: str = setting(
         "",
         secret=True,

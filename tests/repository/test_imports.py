@@ -37,9 +37,13 @@ IMPORTERS_MAX = {
     "psutil": {"stream_jobs": 1, "edgewater_server": 3},
     # Webhooks of alarms.
     "urllib3": {"edgewater_server": 1, "stream_jobs": 1},
-    # The extra `console`: its pages, and its addresses for other programs.
-    "starlette": {"edgewater_server": 2},
+    # The extra `console`: its pages, its addresses for other programs, and the requests that Authlib takes.
+    "starlette": {"edgewater_server": 3},
     "uvicorn": {"edgewater_server": 1, "stream_jobs": 2},
+    # The extra `oidc`.
+    "authlib": {"edgewater_server": 1},
+    "httpx2": {"edgewater_server": 1},
+    "joserfc": {"edgewater_server": 1},
     # HTTP mappings. The other servers parse with h11.
     "httptools": {"stream_jobs": 1},
     # The extra `http`: loaded by the process of a WSGI app only.

@@ -69,7 +69,8 @@ def _mqtt_js() -> str:
 
 
 def _node_modules() -> str:
-    return "" if (NODE_MODULES / "axe-core").is_dir() else "the packages of package.json are missing (make console)"
+    is_installed = all((NODE_MODULES / name).is_dir() for name in ("axe-core", "oidc-provider"))
+    return "" if is_installed else "the packages of package.json are missing (make console)"
 
 
 def _nginx() -> str:

@@ -41,12 +41,12 @@ class AuditLog:
         self._refusals = Counter[str]()
 
     def record_sign_in(self, user: str, address: str, kind: str) -> None:
-        """Log a sign-in. Other kinds of client than "browser" send their password with each request or connection."""
+        """Log a sign-in. Programs and SQL clients send their password with each request or connection."""
         self._start_window_if_due()
         if (user, address, kind) in self._programs:
             return
 
-        if kind != "browser":
+        if kind in ("program", "SQL"):
             self._programs.add((user, address, kind))
         log.info("%s at %s signed in (%s)", user, address, kind)
 

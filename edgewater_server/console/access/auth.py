@@ -2,7 +2,8 @@
 
     GET    /api/me         returns {"user": name or null, "role": "look" or "change"}, and perhaps "limited": true
     POST   /api/session    sign in with {"name": ..., "password": ...}
-    DELETE /api/session    sign out
+    DELETE /api/session    sign out; {"next": address} leads on to the provider of single sign-on
+    GET    /oidc/...       see `single_sign_on.py`
 
 A console that never had users serves only this machine and allows everything, except to requests that a local proxy has
 forwarded. Otherwise a viewer (stored as `look`) may read and run queries, and everything else needs an editor
@@ -26,6 +27,7 @@ import json
 import secrets
 import time
 import zlib
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal
 from urllib.parse import quote
@@ -41,9 +43,12 @@ from edgewater_server.console.users import NO_USERS_LEFT, ConsoleUser, ConsoleUs
 from edgewater_server.fleet.ca.rate_limit import FailureRateLimiter
 
 from .audit import AuditLog
+from .cookies import format_cookie, read_cookie
+from .oidc_problems import Problem, SignOnError
 from .proxy import ProxyConfig, looks_forwarded
 from .routes import Audience, get_audience
-from .sessions import LIFETIME_S, ConsoleSession, SessionStore
+from .sessions import ConsoleSession, SessionStore, get_lifetime_s
+from .single_sign_on import SIGN_OUT_PATH, SingleSignOn, Visit
 
 FAILURES_MAX = 10
 WAITING_MAX = 8
@@ -96,7 +101,9 @@ class Authenticator:
         elsewhere: bool = False,
         proxy: ProxyConfig | None = None,
         session_file: Path | None = None,
+        single_sign_on: SingleSignOn | None = None,
     ) -> None:
+        self.single_sign_on = single_sign_on
         self.proxy = proxy or ProxyConfig()
         self._users = users or ConsoleUsers()
         self._elsewhere = elsewhere or self.proxy.url is not None
@@ -114,6 +121,12 @@ class Authenticator:
             return
         path = scope["path"]
         token = self._get_token(scope)
+        if self.single_sign_on is not None and self.single_sign_on.serves(scope):
+            start_session = partial(self._start_sso_session, scope)
+            visit = Visit(self.proxy.find_client(scope), token, start_session, self._audit.record_refusal)
+            await self.single_sign_on.serve(scope, send, visit)
+            return
+
         try:
             if path == "/api/session":
                 await self._handle_session_request(scope, receive, send, token)
@@ -174,9 +187,7 @@ class Authenticator:
             # An address that is locked out must not be able to go on guessing against the sessions of others.
             credentials = f"{self.proxy.find_client(scope)} {_get_header(scope, b'authorization')}"
             return hmac.new(self._secret, credentials.encode(), hashlib.sha256).hexdigest()
-        cookies = (cookie.strip().partition("=") for cookie in _get_header(scope, b"cookie").split(";"))
-        cookie_name = self._get_cookie_name(scope)
-        return next((value for name, _, value in cookies if name == cookie_name), "")
+        return read_cookie(scope, self._get_cookie_name(scope))
 
     def _get_session(self, token: str) -> ConsoleSession | None:
         return self._sessions.find(token, self._users.get_current(), time.time())
@@ -247,9 +258,7 @@ class Authenticator:
                     return self._sessions.create(token, name, users, time.time(), is_stored=kind == "browser")
 
                 self._attempts.record_failure(client, time.monotonic())
-                # An unknown name may be a password that was typed into the wrong field.
-                reason = f"wrong password for {name}" if name in users else "unknown name"
-                self._audit.record_refusal(f"login failed for {client}: {reason}")
+                self._audit.record_refusal(f"login failed for {client}: {_explain_failure(name, users.get(name))}")
                 await asyncio.sleep(FAILURE_DELAY_S)
         finally:
             self._waiting -= 1
@@ -260,11 +269,7 @@ class Authenticator:
     async def _handle_session_request(self, scope: Message, receive: Receive, send: Send, token: str) -> None:
         address = self.proxy.find_client(scope)
         if scope["method"] == "DELETE":
-            session = self._get_session(token)
-            self._sessions.end(token)
-            if session:
-                self._audit.record_sign_out(session.name, address)
-            await send_json(send, 200, {}, ("set-cookie", self._format_cookie(scope, "", 0)))
+            await self._sign_out(scope, send, token)
             return
         if scope["method"] != "POST":
             await send_json(send, 405, {"error": "POST signs in, DELETE signs out"})
@@ -279,16 +284,39 @@ class Authenticator:
         session = await self._start_session("browser", address, name, credentials.password, new_token)
         self._sessions.end(token)
         self._audit.record_sign_in(session.name, address, "browser")
-        cookie = self._format_cookie(scope, new_token, int(LIFETIME_S))
-        await send_json(send, 200, _describe_user(session, self._get_user(session)), ("set-cookie", cookie))
+        user = self._get_user(session)
+        cookie = self._format_cookie(scope, new_token, int(get_lifetime_s(user)))
+        await send_json(send, 200, _describe_user(session, user), ("set-cookie", cookie))
+
+    def _start_sso_session(self, scope: Message, name: str, user: ConsoleUser, earlier_token: str) -> str:
+        """Return the cookie of a new session. If the record is no longer `user`, that session is never valid."""
+        try:
+            self._sessions.end(earlier_token)
+        except RetryError as error:
+            raise SignOnError(Problem.SERVER, str(error)) from None
+
+        token = secrets.token_urlsafe(32)
+        self._sessions.create(token, name, {**self._users.get_current(), name: user}, time.time(), is_stored=True)
+        self._audit.record_sign_in(name, self.proxy.find_client(scope), "single sign-on")
+        return self._format_cookie(scope, token, int(get_lifetime_s(user)))
+
+    async def _sign_out(self, scope: Message, send: Send, token: str) -> None:
+        session = self._get_session(token)
+        user = self._users.get_current().get(session.name) if session else None
+        self._sessions.end(token)
+        if session:
+            self._audit.record_sign_out(session.name, self.proxy.find_client(scope))
+
+        # The provider's session can outlast ours, and would give the browser's next user the account with one click.
+        needs_provider = self.single_sign_on is not None and (user is None or user.has_sso)
+        document = {"next": SIGN_OUT_PATH} if needs_provider else {}
+        await send_json(send, 200, document, ("set-cookie", self._format_cookie(scope, "", 0)))
 
     def _format_cookie(self, scope: Message, token: str, life_s: int) -> str:
         url = self.proxy.find_public_url(scope)
         path = "/" if url is None else url.path
-        secure = "; Secure" if scope["scheme"] == "https" or (url is not None and url.scheme == "https") else ""
-        return (
-            f"{self._get_cookie_name(scope)}={token}; Path={path}; Max-Age={life_s}; HttpOnly; SameSite=Strict{secure}"
-        )
+        is_secure = scope["scheme"] == "https" or (url is not None and url.scheme == "https")
+        return format_cookie(self._get_cookie_name(scope), token, path, life_s, "Strict", is_secure=is_secure)
 
     def _get_cookie_name(self, scope: Message) -> str:
         """Return a name that is unique on the host, because browsers send a cookie to all its ports and sub-paths."""
@@ -313,6 +341,12 @@ class Authenticator:
                 await send(message)
 
         return checked_send
+
+
+def _explain_failure(name: str, user: ConsoleUser | None) -> str:
+    if user is None:
+        return "unknown name"  # It may be a password that was typed into the wrong field.
+    return f"{name} has single sign-on, and no password" if user.has_sso else f"wrong password for {name}"
 
 
 def _describe_user(session: ConsoleSession | None, user: ConsoleUser) -> dict[str, Any]:

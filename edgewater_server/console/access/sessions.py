@@ -7,7 +7,8 @@ Guarantees: the file has only hashes of tokens, and only its owner can read it. 
 gone from the disk too. A file that is damaged or cannot be written only makes users sign in again.
 
 Limits: a user has at most SESSIONS_PER_USER_MAX sessions, and the least recently used one is dropped first. A session
-expires IDLE_TIMEOUT_S after its last use, or LIFETIME_S after its start. The last use is saved every SAVE_INTERVAL_S.
+expires IDLE_TIMEOUT_S after its last use, or LIFETIME_S after its start (SSO_LIFETIME_S with single sign-on). The last
+use is saved every SAVE_INTERVAL_S.
 """
 
 import hashlib
@@ -30,6 +31,8 @@ FOLDER = "console-sessions"
 SESSIONS_PER_USER_MAX = 20
 IDLE_TIMEOUT_S = 24 * 3600.0
 LIFETIME_S = 30 * 24 * 3600.0
+SSO_LIFETIME_S = 12 * 3600.0
+"""The provider is asked only at a sign-in, so a person whom it disables keeps access for this long."""
 SAVE_INTERVAL_S = 600.0
 
 log = logging.getLogger("edgewater.console")
@@ -46,9 +49,15 @@ class ConsoleSession(msgspec.Struct):
 
     def is_expired(self, users: Mapping[str, ConsoleUser], now_s: float) -> bool:
         """Return True if the session has timed out, or its user has changed."""
-        if now_s >= min(self.used_s + IDLE_TIMEOUT_S, self.began_s + LIFETIME_S):
+        user = users.get(self.name)
+        if user is None or _digest_user(user) != self.user_digest:
             return True
-        return self.name not in users or _digest_user(users[self.name]) != self.user_digest
+        return now_s >= min(self.used_s + IDLE_TIMEOUT_S, self.began_s + get_lifetime_s(user))
+
+
+def get_lifetime_s(user: ConsoleUser) -> float:
+    """Return how long a session of `user` can last."""
+    return SSO_LIFETIME_S if user.has_sso else LIFETIME_S
 
 
 class SessionStore:

@@ -1,7 +1,6 @@
 """Run Apicurio Registry, a real schema registry with Confluent's protocol, from its archive at Maven Central."""
 
 import contextlib
-import hashlib
 import subprocess
 import tarfile
 from collections.abc import Iterator
@@ -11,30 +10,19 @@ import urllib3
 
 from edgewater_server.brokers.kafka.jars import java_command
 from tests.support.ports import free_port
+from tests.support.services.maven import fetch_archive
 from tests.support.wait import DEADLINE_S, until
 
 VERSION = "2.3.1.Final"
 _SHA256 = "be3a1b4358cf0e4a1b11a8a4dca04ea9c25f575fb70a9fc93d3f2df0f8fbbfd8"
-_FETCH_TIMEOUT_S = 600
-
-
-def _fetch_archive(folder: Path) -> Path:
-    """Fetch only the archive, because the pom of its dependencies names other repositories."""
-    artifact = f"io.apicurio:apicurio-registry-app:{VERSION}:tar.gz:all"
-    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy"
-    command = ["mvn", "--batch-mode", "--quiet", goal, f"-Dartifact={artifact}", f"-DoutputDirectory={folder}"]
-    subprocess.run(command, cwd=folder, check=True, timeout=_FETCH_TIMEOUT_S)
-
-    (archive,) = folder.glob("*.tar.gz")
-    assert hashlib.sha256(archive.read_bytes()).hexdigest() == _SHA256
-    return archive
+_ARTIFACT = f"io.apicurio:apicurio-registry-app:{VERSION}:tar.gz:all"
 
 
 @contextlib.contextmanager
 def run_apicurio(folder: Path) -> Iterator[str]:
     """Yield the URL of its API for Confluent's clients."""
     folder.mkdir()
-    with tarfile.open(_fetch_archive(folder)) as archive:
+    with tarfile.open(fetch_archive(_ARTIFACT, _SHA256, folder)) as archive:
         archive.extractall(folder, filter="data")
 
     port = free_port()

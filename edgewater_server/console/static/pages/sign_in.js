@@ -4,15 +4,53 @@ import { get, post } from "../shared/api.js";
 import { settle } from "../shared/hooks.js";
 import { html, render, useLayoutEffect, useRef, useState } from "../shared/preact.js";
 import { signOut } from "../shared/sign_out.js";
+import { buildUrl } from "../shared/url.js";
 import { Button, handleSubmit } from "../shared/widgets.js";
 
-const target = new URLSearchParams(location.search).get("to");
+const SSO_PROBLEMS = new Map([
+  ["denied", "The sign-in was cancelled, or your company does not allow it."],
+  ["expired", "This sign-in has expired or was used already. Try again."],
+  ["provider", "Single sign-on failed. Try again later, or ask whoever runs this server to look at the console's log."],
+  ["server", "The console could not record your sign-in. Ask whoever runs this server to look at its log."],
+  [
+    "session-remains",
+    "You are signed out of Edgewater, but not of your company account. Sign out there too if others use this browser.",
+  ],
+  ["unlisted", "This company account has no access. Ask whoever runs this server to add you."],
+  ["unverified", "Your company has not confirmed the address or name of this account. Ask its administrator."],
+]);
 
-/** Go to the requested page. An address outside of the console is ignored, to prevent open redirects. */
-function goOn() {
-  const root = new URL("./", location.href).href;
+const params = new URLSearchParams(location.search);
+const target = params.get("to");
+const root = new URL("./", location.href).href;
+const ssoUrl = document.querySelector("meta[name=sso-url]")?.getAttribute("content");
+
+/** Return the requested page. An address outside of the console is ignored, to prevent open redirects. */
+function getTargetUrl() {
   const url = target && URL.canParse(target, location.href) ? new URL(target, location.href).href : root;
-  location.replace(url.startsWith(root) ? url : root);
+  return url.startsWith(root) ? url : root;
+}
+
+function goOn() {
+  location.replace(getTargetUrl());
+}
+
+/** @param {{ startUrl: string }} props */
+function SingleSignOn({ startUrl }) {
+  const problem = params.get("problem") ?? "";
+  const text = SSO_PROBLEMS.get(problem);
+  const isWrongAccount = problem === "unlisted" || problem === "unverified";
+  const href = buildUrl(startUrl, { to: getTargetUrl().slice(root.length) });
+  return html`
+    <section id="sso" class="fields">
+      ${text && html`<p class="notice bad" role="alert">${text}</p>`}
+      <div class="bar">
+        <a class="button main" href=${href}>Sign in with your company account</a>
+        ${isWrongAccount && html`<a class="button" href="oidc/signout">Use another account</a>`}
+      </div>
+      <p class="soft">Or sign in with a password:</p>
+    </section>
+  `;
 }
 
 /** @param {{ firstProblem: string }} props */
@@ -21,7 +59,11 @@ function SignInForm({ firstProblem }) {
   const [isSending, setSending] = useState(false);
   const nameInput = useRef(/** @type {HTMLInputElement | null} */ (null));
   const passwordInput = useRef(/** @type {HTMLInputElement | null} */ (null));
-  useLayoutEffect(() => nameInput.current?.focus(), []);
+  useLayoutEffect(() => {
+    if (!ssoUrl) {
+      nameInput.current?.focus();
+    }
+  }, []);
 
   const signIn = handleSubmit(async (credentials) => {
     setSending(true);
@@ -36,6 +78,7 @@ function SignInForm({ firstProblem }) {
     passwordInput.current?.select();
   });
   return html`
+    ${ssoUrl && html`<${SingleSignOn} startUrl=${ssoUrl} />`}
     <form id="in" class="fields" onSubmit=${signIn}>
       <label class="field">
         <span>Name</span>
@@ -47,7 +90,7 @@ function SignInForm({ firstProblem }) {
       </label>
       ${problem && html`<p class="notice bad" role="alert">${problem}</p>`}
       <div class="bar">
-        <button class="main" disabled=${isSending}>${isSending ? "Signing in…" : "Sign in"}</button>
+        <button class=${ssoUrl ? "" : "main"} disabled=${isSending}>${isSending ? "Signing in…" : "Sign in"}</button>
       </div>
       <details class="soft small">
         <summary>No password? Ask whoever runs this server.</summary>

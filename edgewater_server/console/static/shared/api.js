@@ -76,9 +76,17 @@ export async function whileLoading(promise, { isQuiet = false } = {}) {
 
 function goToSignIn() {
   if (!isLeaving && document.body.dataset.page !== "signin") {
-    isLeaving = true;
-    location.assign(buildUrl("signin.html", { to: location.pathname + location.search }));
+    leaveFor(buildUrl("signin.html", { to: location.pathname + location.search }));
   }
+}
+
+/**
+ * Go to another page. Requests that are refused meanwhile no longer lead to the sign-in page.
+ * @param {string} url
+ */
+export function leaveFor(url) {
+  isLeaving = true;
+  location.assign(url);
 }
 
 /**
