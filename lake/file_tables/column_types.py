@@ -180,6 +180,7 @@ def _detect_decimal(column: _Column, delimiter: str, proven: set[str]) -> str | 
     mark = min(evidence.open, default=".")
     if column.find(r"^[+-]?0[.,]") or (mark == "." and delimiter != ";"):
         return mark
-    if len(proven) == 1:
+    # Files with decimal commas have points too, as in the version 1.10.
+    if proven == {","} or (proven == {"."} and (mark == "." or delimiter == ",")):
         return min(proven)
     return mark if delimiter == ";" else None

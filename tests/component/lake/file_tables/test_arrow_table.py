@@ -153,6 +153,9 @@ def test_each_device_gets_both_hours_of_autumn(read, order, step):
 
 def test_other_columns_or_the_option_decide_an_unclear_separator(read):
     assert read("a;b\n1.250;7,5\n") == ({"a": [1250], "b": [7.5]}, "column 'a': 1.250 is read as 1250 (--decimal)")
+    assert read("kw;version\n1,250;1.10\n")[0]["kw"] == [1.25]
+    assert read("kw\tversion\n1,250\t1.10\n")[0]["kw"] == ["1,250"]
+    assert read('a,b\n"1,250",1.10\n')[0]["a"] == [1250]
     assert read('a,b\n"1,250",x\n', decimal=".") == ({"a": [1250], "b": ["x"]}, "")
     assert read("a;b;c\n71.5;x, y;2,5\n")[0] == {"a": [71.5], "b": ["x, y"], "c": [2.5]}
 
