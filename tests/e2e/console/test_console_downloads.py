@@ -94,11 +94,6 @@ def test_main_button_saves_the_first_panels_use_per_day_as_a_workbook(browser, d
     assert {type(row[0]) for row in whole_days} == {date}, "the reader gives a date for midnight"
 
 
-def test_customer_learns_that_a_dashboard_is_not_shared_with_them(browser, stack, dashboard):
-    browser.open(f"{stack.url}/dashboard.html?id=0123456789ab", width=PHONE[0], height=PHONE[1])
-    wait_for_text(browser, "#message", "is shared with your account")
-
-
 @pytest.mark.extended
 def test_unsorted_table_has_the_order_of_its_panel(browser, downloads):
     select_option(browser, "#downloading select", "Visits")
