@@ -1,12 +1,16 @@
 """Test single sign-on in a real browser, behind nginx and below a sub-path, with real providers."""
 
 import argparse
+import base64
 import contextlib
+import hashlib
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from edgewater_server.cli.console import add_console_command
 from tests.e2e.console.plant import write_points
@@ -20,6 +24,7 @@ from tests.support.services.identity_providers import CLIENT_SECRET, PASSWORD, r
 
 ANNA = "anna@example.com"
 OAK = "office@oak.example"
+RESOLVE_LOCALHOST = "--host-resolver-rules=MAP localhost 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
 
 
 @contextlib.contextmanager
@@ -39,10 +44,16 @@ def open_console(folder: Path, port: int, issuer: str) -> Iterator[Browser]:
         FakeStack(folder),
         run_console(folder, *options) as inner,
         run_nginx(folder / "nginx", port, inner),
-        Browser(folder, "--host-resolver-rules=MAP localhost 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1") as browser,
+        Browser(folder, RESOLVE_LOCALHOST, format_trust_option(folder / "nginx" / "console")) as browser,
     ):
-        browser.ask("Security.setIgnoreCertificateErrors", ignore=True)
         yield browser
+
+
+def format_trust_option(folder: Path) -> str:
+    """Make Chromium trust the certificate. If it only ignored the error, it would cache nothing for Back to show."""
+    key = x509.load_pem_x509_certificate((folder / "certificate.pem").read_bytes()).public_key()
+    digest = hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()
+    return f"--ignore-certificate-errors-spki-list={base64.b64encode(digest).decode()}"
 
 
 def format_url(port: int) -> str:
