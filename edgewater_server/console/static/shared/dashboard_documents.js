@@ -2,11 +2,14 @@
 
 /** @import { TimeRange } from "./time_range.js" */
 
+/** The limits of `last_s` in `dashboards/document.py`. */
+const [LENGTH_MIN_S, LENGTH_MAX_S] = [60, 3660 * 86400];
+
 /** @type {Api.Dashboard} The server sets the version that the panels need. */
 export const NEW_DASHBOARD = { version: 1, name: "", last_s: 86400, device: "", site: "", panels: [] };
 
 /** @type {Record<string, TimeRange>} By the value of a document's `range`. */
-export const SAVED_RANGES = {
+const SAVED_RANGES = {
   today: { day: "today" },
   yesterday: { day: "yesterday" },
   this_month: { month: "this" },
@@ -20,6 +23,21 @@ export const SAVED_RANGES = {
  */
 export function getSavedRange({ range, last_s: lastS }) {
   return range ? SAVED_RANGES[range] : { last: lastS };
+}
+
+/**
+ * Return the keys of a document that opens on `range`. Fixed dates cannot be saved, so they change no key.
+ * @param {TimeRange} range
+ */
+export function toRangeKeys(range) {
+  if ("from" in range) {
+    return {};
+  }
+  if ("last" in range) {
+    return { last_s: Math.min(Math.max(Math.round(range.last), LENGTH_MIN_S), LENGTH_MAX_S), range: undefined };
+  }
+  const text = JSON.stringify(range);
+  return { range: Object.keys(SAVED_RANGES).find((name) => JSON.stringify(SAVED_RANGES[name]) === text) };
 }
 
 /** @param {Api.Panel} panel */

@@ -1,7 +1,7 @@
 // The dashboard editor: adding, arranging and removing panels, and saving. Nothing is stored until Save.
 
 import { submit } from "../../shared/api.js";
-import { getSavedRange, SAVED_RANGES } from "../../shared/dashboard_documents.js";
+import { getSavedRange, toRangeKeys } from "../../shared/dashboard_documents.js";
 import { getDefaultSize, makeDashboardId, nameCopy, PANELS_MAX } from "../../shared/dashboard_editing.js";
 import { settle, useBodyClass, useWindowEvent } from "../../shared/hooks.js";
 import { showToast } from "../../shared/messages.js";
@@ -17,7 +17,6 @@ import { isUnanswered, Saver } from "./saving.js";
 import { SharingChoice } from "./sharing_choice.js";
 import { useView, ViewPickers } from "./toolbar.js";
 
-/** @import { TimeRange } from "../../shared/time_range.js" */
 /** @import { PanelActions } from "./arranging.js" */
 /** @import { Selection } from "./data.js" */
 /** @typedef {{ id?: string, revision?: number, dashboard: Api.Dashboard }} Original A new dashboard has no id. */
@@ -192,21 +191,6 @@ function useDraftView(dashboard) {
   /** @type {Selection} */
   const chosen = { device: "", site: "", ...(Object.keys(selection).length ? selection : saved) };
   return { range: range ?? getSavedRange(dashboard), selection: chosen };
-}
-
-/**
- * Return the keys of a document that opens on `range`. Fixed dates cannot be saved, so they change no key.
- * @param {TimeRange} range
- */
-function toRangeKeys(range) {
-  if ("from" in range) {
-    return {};
-  }
-  if ("last" in range) {
-    return { last_s: range.last, range: undefined };
-  }
-  const text = JSON.stringify(range);
-  return { range: Object.keys(SAVED_RANGES).find((name) => JSON.stringify(SAVED_RANGES[name]) === text) };
 }
 
 /** @param {{ original: Original, onFinish: (id: string | undefined) => void }} props */

@@ -1,7 +1,7 @@
 // The dialog that adds a query to a dashboard.
 
 import { get, submit } from "../../shared/api.js";
-import { NEW_DASHBOARD, SAVED_RANGES } from "../../shared/dashboard_documents.js";
+import { NEW_DASHBOARD, toRangeKeys } from "../../shared/dashboard_documents.js";
 import { getDefaultSize, makeDashboardId, PANELS_MAX, SQL_VIEWS } from "../../shared/dashboard_editing.js";
 import { settle, useRequest } from "../../shared/hooks.js";
 import { html, useState } from "../../shared/preact.js";
@@ -11,9 +11,6 @@ import { useChoices } from "./parameters.js";
 
 /** @import { Choices } from "./parameters.js" */
 
-/** The limits of `last_s` in `dashboards/document.py`. */
-const [LENGTH_MIN_S, LENGTH_MAX_S] = [60, 3660 * 86400];
-
 /**
  * Return a dashboard that opens on the chosen range and devices. Fixed dates cannot be saved.
  * @param {string} name
@@ -21,12 +18,7 @@ const [LENGTH_MIN_S, LENGTH_MAX_S] = [60, 3660 * 86400];
  * @returns {Api.Dashboard}
  */
 function createDashboard(name, { range, selection }) {
-  const dashboard = { ...NEW_DASHBOARD, name, ...selection };
-  if (range && "last" in range) {
-    return { ...dashboard, last_s: Math.min(Math.max(Math.round(range.last), LENGTH_MIN_S), LENGTH_MAX_S) };
-  }
-  const text = JSON.stringify(range);
-  return { ...dashboard, range: Object.keys(SAVED_RANGES).find((key) => JSON.stringify(SAVED_RANGES[key]) === text) };
+  return { ...NEW_DASHBOARD, name, ...selection, ...(range && toRangeKeys(range)) };
 }
 
 /**
