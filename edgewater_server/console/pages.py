@@ -97,7 +97,8 @@ class ConsolePages:
         first, *imported = self._list_modules(f"pages/{module}")
         # The addresses are relative, because a proxy may serve the console below a sub-path.
         base = f".{ASSETS_PREFIX}{self._version}/"
-        styles = [path for path in _STYLES if name != "dashboard" or path != "styles/pages.css"]
+        unused = "styles/pages.css" if name == "dashboard" else "styles/wall.css"
+        styles = [path for path in _STYLES if path != unused]
         tags = [
             f'<link rel="icon" href="{base}icon.svg">',
             f'<script src="{base}start.js"></script>',

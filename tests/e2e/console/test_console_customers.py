@@ -126,6 +126,7 @@ def sign_in(browser, stack, user):
 
 
 def select_option(browser, selector, text):
+    browser.until(f"$({selector!r}) !== null")
     # A redraw between two scripts would put the old option back.
     browser.value(
         f"[...$({selector!r}).options].find((option) => option.text === {text!r}).selected = true;"

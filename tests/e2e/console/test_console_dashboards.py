@@ -216,6 +216,7 @@ def test_selection_and_zoom_apply_to_all_panels_and_are_in_the_shared_link(brows
     browser.drag(int(centre["x"]) - 100, int(centre["x"]), int(centre["y"]))
     wait_for_text(browser, "[data-kind=chart]", "No values in this time range")
     click(browser, "#share")
+    browser.until("$('#sharing input') !== null")
     link = browser.value("$('#sharing input').value")
     browser.value("$('#sharing').close()")
     click(browser, "#back")

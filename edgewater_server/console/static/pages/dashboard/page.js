@@ -4,6 +4,7 @@ import { whileLoading } from "../../shared/api.js";
 import { getSavedRange, NEW_DASHBOARD } from "../../shared/dashboard_documents.js";
 import { settle, useBodyClass, usePageTitle, useWindowEvent } from "../../shared/hooks.js";
 import { NOT_UPDATED, showToast } from "../../shared/messages.js";
+import { loadOnDemand } from "../../shared/on_demand.js";
 import { showPage } from "../../shared/page.js";
 import { html, useLayoutEffect, useRef, useState } from "../../shared/preact.js";
 import { describeRange, zoomTo } from "../../shared/range_picker.js";
@@ -16,7 +17,6 @@ import { useBoard } from "./data.js";
 import { encodeShownLines, listDownloads } from "./downloads.js";
 import { DelayBanner, WallStatus } from "./freshness.js";
 import { Panel } from "./panel.js";
-import { ShareDialog } from "./share_dialog.js";
 import { tidyOrders } from "./table_orders.js";
 import { describeSelection, SELECTION_KEYS, useView, ViewPickers } from "./toolbar.js";
 
@@ -24,6 +24,7 @@ import { describeSelection, SELECTION_KEYS, useView, ViewPickers } from "./toolb
 /** @import { Original } from "./editor.js" */
 
 const POINTER_SHOWN_MS = 3000;
+const ShareDialog = loadOnDemand("The dialog", async () => (await import("./share_dialog.js")).ShareDialog);
 
 function enterWall() {
   changeUrl([], { wall: "" });

@@ -7,29 +7,26 @@ import { Age, mark, safeLines, safeText } from "../../shared/text.js";
 import { isOutside } from "../../shared/value_tiles.js";
 import { getJobDelays } from "./freshness.js";
 import { getIsolationKey, IsolationKey } from "./isolation.js";
-import { AlarmsPanel } from "./panels/alarms.js";
 import { Body } from "./panels/body.js";
 import { ChartPanel } from "./panels/chart.js";
-import { ControlsPanel } from "./panels/controls.js";
-import { TotalPanel } from "./panels/total.js";
 import { ValuePanel } from "./panels/value.js";
 
 const CONTENTS = {
   chart: ChartPanel,
   value: ValuePanel,
-  gauge: loadOnDemand(async () => (await import("./panels/gauge.js")).GaugePanel),
-  state: loadOnDemand(async () => (await import("./panels/state.js")).StatePanel),
-  total: TotalPanel,
-  sql: loadOnDemand(async () => (await import("./panels/sql.js")).SqlPanel),
-  alarms: AlarmsPanel,
-  controls: ControlsPanel,
-  map: loadOnDemand(async () => (await import("./panels/map.js")).default),
-  table: loadOnDemand(async () => (await import("./panels/table.js")).default),
+  gauge: loadPanel(async () => (await import("./panels/gauge.js")).GaugePanel),
+  state: loadPanel(async () => (await import("./panels/state.js")).StatePanel),
+  total: loadPanel(async () => (await import("./panels/total.js")).TotalPanel),
+  sql: loadPanel(async () => (await import("./panels/sql.js")).SqlPanel),
+  alarms: loadPanel(async () => (await import("./panels/alarms.js")).AlarmsPanel),
+  controls: loadPanel(async () => (await import("./panels/controls.js")).ControlsPanel),
+  map: loadPanel(async () => (await import("./panels/map.js")).default),
+  table: loadPanel(async () => (await import("./panels/table.js")).default),
 };
 const NARROW_WIDTH_MAX = 3;
 
 /** @param {() => Promise<unknown>} load It returns the panel's component. */
-function loadOnDemand(load) {
+function loadPanel(load) {
   return (/** @type {object} */ props) => {
     const { data, error } = useRequest(load, []);
     const failure = error && html`<p class="problem">This panel could not be loaded. Reload the page.</p>`;

@@ -3,8 +3,8 @@
 import { get } from "../../shared/api.js";
 import { isLimited } from "../../shared/audience.js";
 import { usePageTitle, useRequest } from "../../shared/hooks.js";
-import { LazyControlList } from "../../shared/lazy_control_list.js";
 import { countOf, formatDuration, formatFixed } from "../../shared/numbers.js";
+import { loadOnDemand } from "../../shared/on_demand.js";
 import { showPage } from "../../shared/page.js";
 import { html } from "../../shared/preact.js";
 import { RevisionsTable } from "../../shared/revisions.js";
@@ -172,8 +172,7 @@ function Deployments({ data, error }) {
 /** @param {{ targets: Api.ControlTarget[] }} props */
 function Controls({ targets }) {
   return (
-    targets.length > 0 &&
-    html`<section id="controls"><h2>Controls</h2><${LazyControlList} targets=${targets} /></section>`
+    targets.length > 0 && html`<section id="controls"><h2>Controls</h2><${Controls} targets=${targets} /></section>`
   );
 }
 
@@ -194,15 +193,9 @@ function UnknownDevice({ reason, deployments, targets }) {
   `;
 }
 
-/**
- * The form is at the end of the page, and customers do not get it, so it is loaded on demand.
- * @param {{ device: Api.Device, reload: () => void }} props
- */
-function Details(props) {
-  const { data, error } = useRequest(() => import("./registry_form.js"), []);
-  const failure = error && { message: "The details could not be loaded. Reload the page." };
-  return data ? html`<${data.RegistryForm} ...${props} />` : html`<${ErrorNotice} error=${failure} />`;
-}
+const Controls = loadOnDemand("The controls", async () => (await import("../../shared/control_list.js")).ControlList);
+/** The form is at the end of the page, and customers do not get it. */
+const Details = loadOnDemand("The details", async () => (await import("./registry_form.js")).RegistryForm);
 
 function DevicePage() {
   /** @type {() => Promise<Api.Device>} */

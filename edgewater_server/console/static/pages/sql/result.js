@@ -5,6 +5,7 @@ import { quoteForShell, withDirectory } from "../../shared/commands.js";
 import { settle } from "../../shared/hooks.js";
 import { showToast } from "../../shared/messages.js";
 import { countOf, formatFixed } from "../../shared/numbers.js";
+import { loadOnDemand } from "../../shared/on_demand.js";
 import { Plot } from "../../shared/plot.js";
 import { Legend, useIsolation } from "../../shared/plot_legend.js";
 import { html, useMemo, useState } from "../../shared/preact.js";
@@ -16,7 +17,6 @@ import { configuredZone, zone } from "../../shared/time.js";
 import { changeUrl, useUrlParams } from "../../shared/url.js";
 import { Button, Choice, ErrorNotice, Warnings } from "../../shared/widgets.js";
 import { Bars } from "../dashboard/panels/bars.js";
-import { SavePanelDialog } from "./save_panel.js";
 import { makeTimeFormat } from "./text.js";
 import { ValueCell } from "./value_cell.js";
 
@@ -26,6 +26,7 @@ import { ValueCell } from "./value_cell.js";
 /** @import { Sort } from "./text.js" */
 /** @typedef {Api.PageResult & { typedSql: string, sort: Sort | null, selection: Selection }} Result */
 
+const SavePanelDialog = loadOnDemand("The dialog", async () => (await import("./save_panel.js")).SavePanelDialog);
 const DOWNLOADS = { xlsx: "Excel", csv: "CSV" };
 const VIEWS = [
   [false, "Table"],

@@ -1,6 +1,6 @@
 // The panel with controls. Its data only names them, and they follow their state themselves.
 
-import { LazyControlList } from "../../../shared/lazy_control_list.js";
+import { ControlList } from "../../../shared/control_list.js";
 import { html } from "../../../shared/preact.js";
 import { Body, emptyNote } from "./body.js";
 
@@ -8,7 +8,7 @@ import { Body, emptyNote } from "./body.js";
 export function ControlsPanel({ result: { targets, more, note } }) {
   return html`
     <${Body} leftOut=${more} notes=${[note]}>
-      ${targets.length ? html`<${LazyControlList} targets=${targets} />` : emptyNote("No controls.")}
+      ${targets.length ? html`<${ControlList} targets=${targets} />` : emptyNote("No controls.")}
     <//>
   `;
 }
