@@ -172,7 +172,7 @@ function Deployments({ data, error }) {
 /** @param {{ targets: Api.ControlTarget[] }} props */
 function Controls({ targets }) {
   return (
-    targets.length > 0 && html`<section id="controls"><h2>Controls</h2><${Controls} targets=${targets} /></section>`
+    targets.length > 0 && html`<section id="controls"><h2>Controls</h2><${ControlList} targets=${targets} /></section>`
   );
 }
 
@@ -193,7 +193,10 @@ function UnknownDevice({ reason, deployments, targets }) {
   `;
 }
 
-const Controls = loadOnDemand("The controls", async () => (await import("../../shared/control_list.js")).ControlList);
+const ControlList = loadOnDemand(
+  "The controls",
+  async () => (await import("../../shared/control_list.js")).ControlList,
+);
 /** The form is at the end of the page, and customers do not get it. */
 const Details = loadOnDemand("The details", async () => (await import("./registry_form.js")).RegistryForm);
 
