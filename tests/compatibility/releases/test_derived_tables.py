@@ -73,8 +73,8 @@ def test_no_table_of_a_release_is_computed_again_unless_its_macro_was_corrected(
                 planned[entry.name] = plan_final_table(snapshot, entry).plan.fingerprint
                 stored[entry.name] = progress.definition
 
-    # The release 1c86a67c could bill a lifetime total's dip.
-    corrected = {"costs"} if (sample.name, kind) == ("1c86a67c", "meters") else set()
+    # Up to 12f93add, `counter_increase` could bill a meter's whole total after its clock was corrected.
+    corrected = {"costs"} if kind == "meters" else set()
     assert stored
     assert {name for name in stored if planned[name] != stored[name]} == corrected
 

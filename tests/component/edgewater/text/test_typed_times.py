@@ -47,7 +47,8 @@ text                   | flag   setting decorator alarm  retention since     del
 2h ago                 | -      -       -         -      -         27T10:00  27T10:00 27T10:00   -        receipt
 7200                   | 7200   7200    -         -      -         -         -        -          -        receipt
 6 months               | -      -       -         -      -         -         -        -          -        receipt
-1d 2h                  | -      -       -         -      -         -         -        -          -        receipt
+1d 2h                  | 93600  93600   93600     93600  93600     26T10:00  26T10:00 26T10:00   -        receipt
+2h 1d                  | -      -       -         -      -         -         -        -          -        receipt
 +2h                    | -      -       -         -      -         -         -        -          -        receipt
 nan                    | -      -       -         -      -         -         -        -          -        receipt
 yesterday              | -      -       -         -      -         25T23:00  25T23:00 25T23:00   -        receipt
