@@ -1,4 +1,4 @@
-"""Find the secrets of receivers, controls and mappings that a settings file refers to, and that this machine lacks."""
+"""Find the secrets that a settings file refers to, and that this machine lacks."""
 
 import os
 from collections.abc import Iterator
@@ -7,7 +7,12 @@ from edgewater.errors import EdgewaterError
 from edgewater.settings.secret_references import SECRET_PREFIXES, locate_secret_file, resolve_secret
 from edgewater.settings.toml_file import TomlFile
 
-_TABLES_WITH_SECRETS = ("mappings", "mail", "to", "home_assistant", "controls")
+_SERVICES = {
+    "mappings": "mapping",
+    "console": "console",
+    **dict.fromkeys(("mail", "to", "home_assistant", "controls"), "alarms"),
+}
+"""The service that reads the secrets of each table."""
 _MESSAGE_KEYS = ("json", "text", "over", "on", "off", "send")
 """Their values are sent as they are, even if they start like a reference to a secret."""
 
@@ -15,11 +20,11 @@ _MESSAGE_KEYS = ("json", "text", "over", "on", "off", "send")
 def find_absent_secrets(document: TomlFile) -> Iterator[tuple[str, str]]:
     """Yield the `file:line` of each secret that cannot be read, and the reason."""
     folder = str(document.path.parent.absolute())
-    for table in _TABLES_WITH_SECRETS:
+    for table, service in _SERVICES.items():
         for keys, reference in _find_secret_references(document.tables.get(table), (table,)):
             try:
                 if not is_special_file(reference, folder):
-                    resolve_secret(reference, folder, "mapping" if table == "mappings" else "alarms")
+                    resolve_secret(reference, folder, service)
             except EdgewaterError as error:
                 yield document.location(*keys), str(error)
 

@@ -33,7 +33,9 @@ class ConsoleSettings:
         "it needs url",
     )
     oidc_client_id: str = setting("", help="client id of the console at that provider")
-    oidc_client_secret: str = setting("", secret=True, help="client secret of the console at that provider")
+    oidc_client_secret: str = setting(
+        "", secret=True, help="client secret of the console at that provider, or env:NAME or file:PATH"
+    )
     oidc_claim: str = setting(
         "email",
         choices=("email", "preferred_username"),

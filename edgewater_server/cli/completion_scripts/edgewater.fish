@@ -371,7 +371,7 @@ complete -c edgewater -n '_shtab_edgewater_using console' -l host-names -x -d 'f
 complete -c edgewater -n '_shtab_edgewater_using console' -l admin-password-file -x -d 'file with a password for the user admin, who is created at a start if there has never been a user (default: empty)'
 complete -c edgewater -n '_shtab_edgewater_using console' -l oidc-issuer -x -d 'issuer of the OpenID Connect provider for single sign-on, such as https://id.example.com/realms/plant; it needs url (default: empty)'
 complete -c edgewater -n '_shtab_edgewater_using console' -l oidc-client-id -x -d 'client id of the console at that provider (default: empty)'
-complete -c edgewater -n '_shtab_edgewater_using console' -l oidc-client-secret -x -d 'client secret of the console at that provider (default: empty)'
+complete -c edgewater -n '_shtab_edgewater_using console' -l oidc-client-secret -x -d 'client secret of the console at that provider, or env:NAME or file:PATH (default: empty)'
 complete -c edgewater -n '_shtab_edgewater_using console' -l oidc-claim -xka "email preferred_username" -d 'claim that must match the name of a user at the first single sign-on; an email must be verified (default: email)'
 complete -c edgewater -n '_shtab_edgewater_using console' -l map-tiles -x -d 'address from which browsers load the background of maps, such as https://tiles.example.com/{z}/{x}/{y}.png; without it, they contact no other server (default: empty)'
 complete -c edgewater -n '_shtab_edgewater_using console' -l map-attribution -x -d 'plain text on each map that credits the authors of the tiles (default: empty)'

@@ -883,7 +883,7 @@ _shtab_edgewater_console_options=(
   "--admin-password-file[file with a password for the user admin, who is created at a start if there has never been a user (default\: empty)]:admin_password_file:"
   "--oidc-issuer[issuer of the OpenID Connect provider for single sign-on, such as https\:\/\/id.example.com\/realms\/plant\; it needs url (default\: empty)]:oidc_issuer:"
   "--oidc-client-id[client id of the console at that provider (default\: empty)]:oidc_client_id:"
-  "--oidc-client-secret[client secret of the console at that provider (default\: empty)]:oidc_client_secret:"
+  "--oidc-client-secret[client secret of the console at that provider, or env\:NAME or file\:PATH (default\: empty)]:oidc_client_secret:"
   "--oidc-claim[claim that must match the name of a user at the first single sign-on\; an email must be verified (default\: email)]:oidc_claim:(email preferred_username)"
   "--map-tiles[address from which browsers load the background of maps, such as https\:\/\/tiles.example.com\/\{z\}\/\{x\}\/\{y\}.png\; without it, they contact no other server (default\: empty)]:map_tiles:"
   "--map-attribution[plain text on each map that credits the authors of the tiles (default\: empty)]:map_attribution:"

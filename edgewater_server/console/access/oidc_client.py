@@ -14,6 +14,8 @@ from authlib.integrations.starlette_client import OAuth
 from joserfc.errors import JoseError
 from starlette.requests import Request
 
+from edgewater.errors import StopError
+from edgewater.settings.secret_references import resolve_secret
 from edgewater_server.console.asgi_types import Message
 
 from .oidc_config import OidcConfig
@@ -34,11 +36,16 @@ class OidcClient:
     """All methods raise SignOnError. Authlib keeps a flow's state, nonce and verifier in `scope["session"]`."""
 
     def __init__(self, config: OidcConfig) -> None:
+        try:
+            secret = resolve_secret(config.client_secret, config.folder, "console")
+        except StopError as error:
+            raise SignOnError(Problem.PROVIDER, f"[console] oidc_client_secret: {error}") from None
+
         self._config = config
         self._client: Any = OAuth().register(
             "console",
             client_id=config.client_id,
-            client_secret=config.client_secret,
+            client_secret=secret,
             issuer=config.issuer,  # Discovery must return exactly this.
             server_metadata_url=f"{config.issuer.rstrip('/')}/.well-known/openid-configuration",
             client_kwargs={"scope": _SCOPES[config.claim], "code_challenge_method": "S256", "timeout": TIMEOUT_S},

@@ -2,6 +2,7 @@
 
 import importlib.util
 from dataclasses import dataclass, field
+from pathlib import Path
 from urllib.parse import urlsplit
 
 from edgewater.errors import SettingsError, quote_value, redact_url
@@ -14,16 +15,20 @@ from .proxy import PublicUrl, parse_proxy_config
 
 @dataclass(frozen=True, slots=True)
 class OidcConfig:
-    """The console as a client of an OpenID Connect provider. `claim` is matched with a name at the first sign-in."""
+    """The console as a client of an OpenID Connect provider. `claim` is matched with a name at the first sign-in.
+
+    `client_secret` may be `env:NAME` or `file:PATH`, and `folder` is that of the settings file.
+    """
 
     url: PublicUrl
     issuer: str
     client_id: str
     client_secret: str = field(repr=False)
     claim: str
+    folder: str
 
 
-def parse_oidc_config(settings: ConsoleSettings) -> OidcConfig | None:
+def parse_oidc_config(settings: ConsoleSettings, file: Path | None = None) -> OidcConfig | None:
     """Return None if single sign-on is off. Raise SettingsError if a setting is invalid or a library is missing."""
     values = {
         "oidc_issuer": settings.oidc_issuer,
@@ -45,8 +50,9 @@ def parse_oidc_config(settings: ConsoleSettings) -> OidcConfig | None:
     if any(importlib.util.find_spec(name) is None for name in ("authlib", "httpx2")):
         raise SettingsError(f"[console] oidc_issuer needs Authlib and httpx2: {advise_install('oidc')}")
 
+    folder = str((Path() if file is None else file.parent).absolute())
     return OidcConfig(
-        url, settings.oidc_issuer, settings.oidc_client_id, settings.oidc_client_secret, settings.oidc_claim
+        url, settings.oidc_issuer, settings.oidc_client_id, settings.oidc_client_secret, settings.oidc_claim, folder
     )
 
 

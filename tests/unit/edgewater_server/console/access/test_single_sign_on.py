@@ -1,6 +1,7 @@
 """Test single sign-on with the real Authlib, against a provider that answers in the place of the network."""
 
 import asyncio
+import base64
 import time
 from urllib.parse import parse_qsl, urlsplit
 
@@ -33,6 +34,7 @@ class Provider:
     def __init__(self):
         self.key = self.signing_key = ECKey.generate_key(parameters={"kid": "1"})
         self.is_down = False
+        self.credentials = None
         self.claims = None
         self.userinfo = {}
         self.metadata = {
@@ -45,6 +47,8 @@ class Provider:
     async def answer(self, request):
         if self.is_down:
             raise httpx2.ConnectError("connection refused")
+        if request.url.path.endswith("/token"):
+            self.credentials = base64.b64decode(request.headers["authorization"].removeprefix("Basic "))
         token = {"access_token": "access", "token_type": "Bearer"}
         if self.claims is not None:
             token["id_token"] = jwt.encode({"alg": "ES256", "kid": "1"}, self.claims, self.signing_key)
@@ -59,14 +63,16 @@ class Provider:
 
 class Site:
     def __init__(self, directory, provider, **changes):
-        settings = ConsoleSettings(**SETTINGS, **changes)
+        settings = ConsoleSettings(**SETTINGS | changes)
         self.provider = provider
         self.console = ConsoleApp(StatusPoller(directory))
         self.console.app.names = ("console.example",)
         self.console.app.access = auth.Authenticator(
             ConsoleUsers(directory),
             proxy=parse_proxy_config(settings),
-            single_sign_on=single_sign_on.SingleSignOn(parse_oidc_config(settings), directory),
+            single_sign_on=single_sign_on.SingleSignOn(
+                parse_oidc_config(settings, directory / "edgewater.toml"), directory
+            ),
         )
         self.client = self.open_browser("192.0.2.1")
 
@@ -256,6 +262,16 @@ def test_session_ends_after_twelve_hours_and_does_not_return_with_a_revoked_user
     set_password(tmp_path, KIM, None)
     assert site.sign_in(VERIFIED) == KIM
     assert sessions.find("revoked", read_users(tmp_path), 1) is None
+
+
+@pytest.mark.usefixtures("site")
+def test_secret_comes_from_its_file_once_that_exists(provider, tmp_path):
+    site = Site(tmp_path, provider, oidc_client_secret="file:oidc.secret")  # noqa: S106 - the name of a file
+    assert read_query(site.client.get("oidc/start"))["problem"] == "provider"
+
+    (tmp_path / "oidc.secret").write_text("north\n")
+    assert site.sign_in(VERIFIED) == KIM
+    assert provider.credentials == b"edgewater:north"
 
 
 def test_names_that_differ_only_in_case_cannot_both_have_single_sign_on(site, tmp_path):
