@@ -57,7 +57,8 @@ class World:
     def send(self, *days, device="a", is_running=True):
         self.seq += 1
         rows = [{"ts": FIRST + timedelta(n), "device": device, "epoch": 1, "seq": self.seq, "row": n} for n in days]
-        self.lake.write({"readings": table_of(rows)})
+        # Old rows that had just been received would delay the first freeze.
+        self.lake.write({"readings": table_of([row | {"received_at": row["ts"]} for row in rows])})
         if is_running:
             catch_up(self.engine)
 

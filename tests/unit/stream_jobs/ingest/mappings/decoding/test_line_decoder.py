@@ -36,7 +36,7 @@ def test_bad_line_of_a_message_costs_only_that_line():
     rows, letters, _ = handle(MQTT, b"m,host=a f=1\nm,host=a f=oops\nm f=3\nm,host=\xff f=4\nm,host=a f=5")
     assert [value for *_, value in rows] == [1, 5]
     assert [letter.payload for letter in letters] == [b"m,host=a f=oops", b"m f=3", b"m,host=\xff f=4"]
-    assert letters[1].reason.startswith("mapping m: line 3: field tags.host")
+    assert letters[1].reason.startswith("mapping m: line 3: the message has no field tags.host")
 
 
 def test_many_bad_lines_share_a_few_dead_letters_and_none_is_dropped():
