@@ -163,15 +163,21 @@ def test_command_reference_explains_each_section_with_a_setting_of_that_section(
         assert option.replace("-", "_") == name
 
 
-def test_command_reference_explains_a_shared_option_once_and_names_it_at_each_command() -> None:
-    group = reference.commands().split("\n## deployments\n")[1].split("\n## ")[0]
-    common, *sections = group.split("\n### edgewater deployments ")
-    assert group.count("| `--dir DIR` |") == common.count("| `--dir DIR` |") == 1
+def test_command_reference_explains_a_shared_option_once_and_links_to_that_from_each_command() -> None:
+    page = reference.commands()
+    explained = re.findall(r"^\| `-.* \| (?!as for \[).* \|$", page, re.MULTILINE)
+    assert len(explained) == len(set(explained)) > 100
 
-    parsers = command_parser("deployments").subcommands.values()
-    for section, parser in zip(sections, parsers, strict=True):
+    sections = {part.partition("\n")[0]: part for part in page.split("\n### edgewater ")[1:]}
+    links = re.findall(r"^\| (`-.*) \| as for \[`(.*)`\]", page, re.MULTILINE)
+    assert len(links) > 20
+    for flags, command in links:
+        own_flags = re.findall(r"^\| `(-[\w-]+).* \| (?!as for \[).* \|$", sections[command], re.MULTILINE)
+        assert set(re.findall(r"`(.*?)`", flags)) <= set(own_flags), command
+
+    for name, parser in command_parser("deployments").subcommands.items():
         flags = {action.option_strings[-1] for action in parser.options} - {"--help", "--debug"}
-        first_cells = "".join(re.findall(r"^\| (.*?) \| ", section, re.MULTILINE))
+        first_cells = "".join(re.findall(r"^\| (.*?) \| ", sections[f"deployments {name}"], re.MULTILINE))
         assert set(re.findall(r"`(--[\w-]+)", first_cells)) == flags
 
 

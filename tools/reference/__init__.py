@@ -5,8 +5,6 @@ Run it with `make reference`. `tests/repository/test_docs.py` fails when the pag
 
 import argparse
 import re
-from collections import Counter
-from collections.abc import Iterable
 from pathlib import Path
 
 from edgewater.cli.dispatch import command_parser
@@ -106,27 +104,27 @@ def _list_rows(parser: Parser) -> list[_Row]:
     return [(_shown(action), _help(parser, action)) for action in [*parser.arguments, *options]]
 
 
-def _find_common_options(parsers: Iterable[Parser]) -> list[_Row]:
-    """Return the options that several commands share. An option with several meanings gets its most frequent one."""
-    counts = Counter(row for parser in parsers for row in _list_rows(parser))
-    common: dict[str, _Row] = {}
-    for row, count in counts.most_common():
-        if count > 1 and row[0].startswith("`-"):
-            common.setdefault(_get_flag(row), row)
-    return list(common.values())
-
-
 def _get_flag(row: _Row) -> str:
     return row[0].strip("`").split()[0]
 
 
-def _command(name: str, parser: Parser, common: list[_Row]) -> str:
-    """Format a command's arguments and options. The common options get one row, as does each section of settings."""
-    group, _, _ = name.partition(" ")
-    all_rows = _list_rows(parser)
-    rows = [row for row in all_rows if row not in common]
-    if flags := [f"`{_get_flag(row)}`" for row in all_rows if row in common]:
-        rows.append((", ".join(flags), f"see [the common options](#{group})"))
+def _command(name: str, parser: Parser, explained_at: dict[_Row, str]) -> str:
+    """Format a command's arguments and options, and add the options that it explains to `explained_at`.
+
+    Options that an earlier command explains in the same words share a row that links to it. Each section of settings
+    gets one row too.
+    """
+    rows: list[_Row] = []
+    shared_flags: dict[str, list[str]] = {}
+    for row in _list_rows(parser):
+        flag = _get_flag(row)
+        if flag.startswith("-") and explained_at.setdefault(row, name) != name:
+            shared_flags.setdefault(explained_at[row], []).append(f"`{flag}`")
+        else:
+            rows.append(row)
+
+    for other, flags in shared_flags.items():
+        rows.append((", ".join(flags), f"as for [`{other}`](#edgewater-{other.replace(' ', '-')})"))
     rows += [(f"settings of `[{section}]`", _describe_options(section)) for section in _sections_of(parser)]
 
     description = re.sub(r"\s*\n\s*", " ", (parser.description or "").strip())
@@ -135,18 +133,17 @@ def _command(name: str, parser: Parser, common: list[_Row]) -> str:
 
 
 def commands() -> str:
-    """Return the commands page. Each command's section starts with the options that its subcommands share."""
+    """Return the commands page. An option is explained at the first command that has it with that meaning."""
     parts = [f"# Commands\n\n{_INTRODUCTION}\n"]
+    explained_at: dict[_Row, str] = {}
     for command, (_, purpose) in COMMANDS.items():
         parser = command_parser(command)
         parts.append(f"\n## {command}\n\n{purpose[0].upper()}{purpose[1:]}.\n")
-        if common := _find_common_options(parser.subcommands.values()):
-            parts.append(f"\n{format_table(('common option', 'meaning'), common)}")
 
         for subcommand, below in parser.subcommands.items():
-            parts.append(_command(f"{command} {subcommand}", below, common))
+            parts.append(_command(f"{command} {subcommand}", below, explained_at))
         if not parser.subcommands:
-            parts.append(_command(command, parser, common))
+            parts.append(_command(command, parser, explained_at))
     return "".join(parts)
 
 

@@ -127,7 +127,7 @@ def signatures_of(imports: set[str], manual: str) -> Iterator[str]:
 def flags_in(reference: str, settings: dict[str, dict[str, object]]) -> Iterator[str]:
     """Yield each command of the reference, alone and with each flag. A command may take all settings of a section."""
     for part in reference.split("\n### edgewater ")[1:]:
-        text = part.partition("\n## ")[0]  # The next group of commands starts with its common options.
+        text = part.partition("\n## ")[0]  # Older pages list common options below this heading.
         command = text.partition("\n")[0]
         yield command
         for cell in re.findall(r"^\| (`-.*?) \| ", text, re.MULTILINE):
