@@ -1,7 +1,7 @@
 """Send the same random sequence of packets to Mosquitto and to the embedded broker, and compare what clients get.
 
 After each step, every client reads up to a marker message, so nothing depends on timing. The brokers may differ only
-in these ways, which docs/reference/mqtt-protocol.md also lists:
+in these ways, which docs/internals/mqtt-conformance.md also lists:
 
 1. The embedded broker grants at most QoS 1, so Mosquitto is asked for no more.
 2. For overlapping subscriptions, it sends one message. Mosquitto's copies are merged.
