@@ -19,7 +19,7 @@ from tests.support.services.released_wheels import LATEST_RELEASE
 
 
 class Difference(NamedTuple):
-    """The outcomes in the release and today, and words of the note about them under "When you upgrade"."""
+    """The outcomes in the release and today, and words of the note about them under "Upgrade steps"."""
 
     outcomes: tuple[str, str]
     note: str
@@ -39,9 +39,9 @@ INTENDED: dict[Callable[[probes.Version, Path], probes.Outcomes], dict[str, Diff
 
 
 def read_upgrade_notes() -> str:
-    """Return the lists under "When you upgrade" of the versions after the release, as one line."""
+    """Return the lists under "Upgrade steps" of the versions after the release, as one line."""
     changelog = (ROOT / "CHANGELOG.md").read_text("utf-8").partition(f"({LATEST_RELEASE})\n")[0]
-    lists = re.findall(r"^\*\*When you upgrade\*\*\n(.*?)(?=^\*\*|^#|\Z)", changelog, re.DOTALL | re.MULTILINE)
+    lists = re.findall(r"^### Upgrade steps\n(.*?)(?=^#{2,3} |\Z)", changelog, re.DOTALL | re.MULTILINE)
     return " ".join(" ".join(lists).split())
 
 
