@@ -4,13 +4,17 @@ The fenced blocks are handled in order:
 
     ```python title=boiler.py     written to that file (any language with a title)
     ```python                     run as a script
-    ```sh                         lines that begin with `$ ` are run by bash; others are sample output, not compared
+    ```sh                         lines that begin with `$ ` are run by bash; others are sample output
     ```sh background              each command runs until the page ends; the next block waits for its start
     anything else                 ignored
 
 A command must exit with status 0, or with N if it ends in `# exits N`. `<!-- until: TEXT -->` before a block repeats
 the block's last command until it succeeds with TEXT in its output, and `<!-- Ctrl-C -->` first stops all background
 commands. `<!-- run: COMMAND -->` is a block that readers do not see, for what they do by hand.
+
+`<!-- compare -->` repeats the block's last command until it prints the sample output below it. In a sample, `...`
+stands for any text, and the widths of columns do not matter. With `<!-- compare, ignoring REGEX -->`, whatever REGEX
+matches in the sample stands for any text within its line. Without this comment, sample output is not compared.
 
 Well-known ports are replaced by free ones, so pages can run in parallel and next to a real broker. The example of a
 join token is replaced by the one that a command has printed last, or else by a new one. The examples' backup disk is
@@ -41,7 +45,9 @@ from tests.support.wait import DEADLINE_S, until
 COMMAND_TIMEOUT_S = 3 * DEADLINE_S
 _FENCE = re.compile(r"^(?P<indent> *)```(?P<info>.*)$")
 _UNTIL = re.compile(r"^<!-- until: (.*) -->$")
+_COMPARE = re.compile(r"^<!-- compare(?:, ignoring (?P<ignored>.+))? -->$")
 _RUN = re.compile(r"^<!-- run: (.*) -->$")
+_UP_TO_LAST_COMMAND = re.compile(r"\A(?s:.*)^\$ (.*\\\n)*.*\n", re.MULTILINE)
 _EXAMPLE_TOKEN = "192.168.1.5:8883#TOKEN"  # noqa: S105 - a placeholder
 _EXAMPLE_DISK = "/mnt/backup"
 _EXAMPLE_BACKUP = f"{_EXAMPLE_DISK}/edgewater-20260301T020000Z"
@@ -50,6 +56,21 @@ _EXITS = re.compile(r"\s+# exits (\d+)$")
 _TITLE = re.compile(r"title=(\S+)")
 _STARTED = "Ctrl-C ends"
 """The last line of `edgewater up` when everything runs."""
+
+
+def _normalize(output: str) -> str:
+    """Return the output without blank lines, and without the widths of its columns."""
+    lines = (" ".join(line.split()) for line in re.sub(r"--+", "-", output).splitlines())
+    return "\n".join(line for line in lines if line)
+
+
+def compile_sample(sample: str, ignored: str | None = None) -> re.Pattern[str]:
+    """Return the pattern for the outputs that a sample stands for."""
+    placeholder = "\0"
+    if ignored:
+        sample = re.sub(ignored, placeholder, sample)
+    pattern = re.escape(_normalize(sample))
+    return re.compile(pattern.replace(re.escape("..."), "(?s:.*)").replace(placeholder, ".+"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +82,7 @@ class Block:
     line: int
     until: str = ""
     stops_background: bool = False
+    sample: re.Pattern[str] | None = None
 
     @property
     def title(self) -> str:
@@ -72,6 +94,10 @@ class Block:
     def words(self) -> list[str]:
         """The words of the info string after the opening fence."""
         return self.info.split()
+
+    def accepts(self, output: str) -> bool:
+        """Return True if the output of the last command has the awaited text, and matches the compared sample."""
+        return self.until in output and (self.sample is None or bool(self.sample.fullmatch(_normalize(output))))
 
     def commands(self) -> list[tuple[str, int]]:
         """Return the commands with their expected exit statuses. A trailing backslash continues a line."""
@@ -92,11 +118,13 @@ def blocks_of(page: str) -> list[Block]:
     """Return the fenced blocks of a page, in order."""
     blocks: list[Block] = []
     lines = page.splitlines()
-    awaited_text, stops = "", False
+    awaited_text, stops, comparison = "", False, None
     number = 0
     while number < len(lines):
         if match := _UNTIL.match(lines[number].strip()):
             awaited_text = match[1]
+        elif match := _COMPARE.match(lines[number].strip()):
+            comparison = match
         elif lines[number].strip() == "<!-- Ctrl-C -->":
             stops = True
         elif match := _RUN.match(lines[number].strip()):
@@ -109,8 +137,11 @@ def blocks_of(page: str) -> list[Block]:
                 end += 1
             indent = len(fence["indent"])
             text = "".join(f"{line[indent:]}\n" for line in lines[number + 1 : end])
-            blocks.append(Block(fence["info"].strip(), text, number + 2, awaited_text, stops))
-            awaited_text, stops, number = "", False, end
+            sample = None
+            if comparison:
+                sample = compile_sample(_UP_TO_LAST_COMMAND.sub("", text), comparison["ignored"])
+            blocks.append(Block(fence["info"].strip(), text, number + 2, awaited_text, stops, sample))
+            awaited_text, stops, comparison, number = "", False, None, end
         number += 1
     return blocks
 
@@ -193,7 +224,7 @@ class _Page:
                 self._until(block if last else Block(block.info, block.text, block.line), command, status)
 
     def _until(self, block: Block, command: str, status: int) -> None:
-        if not block.until:
+        if not block.until and block.sample is None:
             self._command(block, command, status)
             return
         last_output = ""
@@ -202,10 +233,11 @@ class _Page:
             nonlocal last_output
             done = self._execute(command)
             last_output = done.stdout
-            return done.returncode == status and block.until in done.stdout
+            return done.returncode == status and block.accepts(done.stdout)
 
+        awaited = "the page's sample" if block.sample else repr(block.until)
         try:
-            until(succeeds, what=f"{block.until!r} in the output of {self._name}:{block.line}: {command}")
+            until(succeeds, what=f"{awaited} in the output of {self._name}:{block.line}: {command}")
         finally:
             print(f"$ {command}\n{last_output}", end="")
 

@@ -57,6 +57,32 @@ def test_code_blocks_are_parsed_with_titles_commands_and_line_numbers() -> None:
     assert second.commands() == [("echo 3", 0), ("false", 1)]
 
 
+@pytest.mark.parametrize(
+    ("output", "is_accepted"),
+    [
+        ("name   value\n-----  -----\nboiler  21.5\nand\nso on\n", True),
+        ("name value\n---- -----\nvm 21.5\nmore\n", True),
+        ("name value\n---- -----\nvm 21.55\nmore\n", False),
+        ("name mean\n---- ----\nvm 21.5\nmore\n", False),
+        ("name value\n---- -----\nvm 0\nvm 21.5\nmore\n", False),
+        ("", False),
+    ],
+)
+def test_compared_block_accepts_only_the_sample_of_its_last_command(output: str, is_accepted: bool) -> None:
+    sample = "name    value\n------  -----\ncellar   21.5\n...\n"
+    (block,) = blocks_of(
+        f"<!-- compare, ignoring cellar -->\n```sh\n$ first\nits output\n$ last \\\n  one\n{sample}```\n"
+    )
+    assert block.accepts(output) == is_accepted
+
+
+def test_run_page_repeats_a_compared_command_until_it_prints_the_sample(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text("<!-- compare -->\n```sh\n$ echo >> calls && wc -l < calls\n3\n```\n")
+    run_page(page, tmp_path)
+    assert (tmp_path / "calls").read_text() == "\n" * 3
+
+
 def test_run_page_fails_with_page_and_line_on_unexpected_exit_status(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("```sh\n$ exit 3\n```\n")
