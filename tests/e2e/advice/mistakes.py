@@ -167,17 +167,21 @@ class HttpMapping(Case):
 
 
 class TimedLines(HttpMapping):
+    def find_time_ms(self, number):
+        """Messages of one second need times of their own, because a point keeps only its last value."""
+        return 1000 * self.times_s[number] + number
+
     def make_line(self, number, tags="", extra_kwh=0):
-        return f"{self.name},host={DEVICE}{tags} kwh={kwh(number) + extra_kwh} {self.times_s[number]}000000000\n"
+        return f"{self.name},host={DEVICE}{tags} kwh={kwh(number) + extra_kwh} {self.find_time_ms(number)}000000\n"
 
     def send_message(self, project, number):
         self.post(project, self.make_line(number))
 
     def read_rows(self, project):
-        return project.query(f"SELECT epoch(ts), value FROM readings WHERE starts_with(name, '{self.name}.')")
+        return project.query(f"SELECT epoch_ms(ts), value FROM readings WHERE starts_with(name, '{self.name}.')")
 
     def expect_rows(self, number):
-        return [(self.times_s[number], kwh(number))]
+        return [(self.find_time_ms(number), kwh(number))]
 
 
 class ResentRequests(TimedLines):
@@ -193,7 +197,7 @@ class ResentRequests(TimedLines):
         self._rejected_bodies = [body for body in bodies if not self.post(project, body)]
 
     def expect_rows(self, number):
-        return [(self.times_s[number], kwh(number)), (self.times_s[number], kwh(number) + 1)]
+        return [(self.find_time_ms(number), kwh(number)), (self.find_time_ms(number), kwh(number) + 1)]
 
 
 class ConstantBody(HttpMapping):
