@@ -52,7 +52,7 @@ def list_requirements(extra, python):
 def test_only_the_extras_of_the_server_are_refused_and_only_before_python_3_14(python):
     refused = {extra for extra in EXTRAS if REFUSAL in list_requirements(extra, python)}
 
-    of_server = {"all", "ca", "console", "deploy", "lake", "s3", "stream"}
+    of_server = {"all", "ca", "console", "deploy", "lake", "oidc", "s3", "stream"}
     assert refused == (of_server if python in {"3.11", "3.13"} else set())
 
 
