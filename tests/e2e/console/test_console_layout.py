@@ -126,6 +126,7 @@ def test_pages_and_dialogs_pass_the_checks_of_axe_core(browser, stack, board, si
     dialogs = [("#steps", "Dates"), ("#viewing", "Download"), ("#viewing", "Share"), ("#controls", "Devices")]
     for within, button in dialogs:
         choose(browser, within, button)
+        browser.until("$('dialog')?.open")  # Some dialogs are loaded on demand.
         found[button] = list_violations(browser)
         browser.value("$('dialog').close()")
         browser.until("!$('dialog')")
@@ -134,6 +135,7 @@ def test_pages_and_dialogs_pass_the_checks_of_axe_core(browser, stack, board, si
     click(browser, ".grip")
     found["editor"] = list_violations(browser)
     click(browser, "#add")
+    browser.until("$('dialog')?.open")
     found["panel form"] = list_violations(browser)
     assert {page: violations for page, violations in found.items() if violations} == {}, json.dumps(found)
 
