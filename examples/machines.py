@@ -38,7 +38,7 @@ job.sql(
 job.sql(
     "means",
     """
-    SELECT device, name, time_bucket(INTERVAL '15 min', ts) AS ts, avg(value) AS mean
+    SELECT device, name, time_bucket(INTERVAL '15 min', ts) AS ts, avg(value) AS mean, count(value) AS count
     FROM readings GROUP BY ALL
 """,
     stored=True,

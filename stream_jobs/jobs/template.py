@@ -19,7 +19,7 @@ job = Job("{name}")
 
 # A view: the query is evaluated on every read, over all rows that have arrived, including late ones.
 job.sql("{table}_means", """
-    SELECT device, name, time_bucket(INTERVAL '15 min', ts) AS ts, avg(value) AS mean
+    SELECT device, name, time_bucket(INTERVAL '15 min', ts) AS ts, avg(value) AS mean, count(value) AS count
     FROM readings GROUP BY ALL
 """)
 
@@ -48,7 +48,7 @@ job = Job("{name}")
 
 # These are views: each query is evaluated on every read, over all rows that have arrived, including late ones.
 job.sql("{table}_means", """
-    SELECT device, name, time_bucket(INTERVAL '15 min', ts) AS ts, avg(value) AS mean
+    SELECT device, name, time_bucket(INTERVAL '15 min', ts) AS ts, avg(value) AS mean, count(value) AS count
     FROM readings GROUP BY ALL
 """)
 
