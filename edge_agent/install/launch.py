@@ -68,7 +68,7 @@ FOLDER_SUFFIX = ".d"
 REPLACED_PREFIX = ".old-"
 """While `boiler.d` is being replaced, the previous folder is `.old-boiler.d`."""
 REINSTALL_ADVICE = (
-    "run the install line again (`edgewater enroll` prints one on the server), or a new bundle's `install`"
+    "run the install command again (`edgewater enroll` prints one on the server), or a new bundle's `install`"
 )
 _JSON_MODE = 0o644
 """`prepare` runs as root with the unit's umask, and `run` must read its trial. `upgrade` looks for this name."""

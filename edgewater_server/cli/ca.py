@@ -307,7 +307,7 @@ def _print_device_install_line(
         join_token = JoinToken(find_broker(authority.store, token.url, arguments.mqtt_port), token)
     except SettingsError as error:
         # The token still works with a broker on another host.
-        print(f"there is no install line, because {error}", file=sys.stderr)
+        print(f"there is no install command, because {error}", file=sys.stderr)
         return
 
     line = format_install_line(join_token, "--device", arguments.name, *ACCEPT_OPTIONS)

@@ -123,7 +123,7 @@ def _print_replacement_commands(authority: CertificateAuthority, device: str) ->
 
     # Scripts take the token from standard output, so it must be there only once.
     if install_line := format_device_install_line(authority, device, token):
-        print("\nHardware that does not have Edgewater yet needs the install line instead.", file=sys.stderr)
+        print("\nHardware that does not have Edgewater yet needs the install command instead.", file=sys.stderr)
         print(introduce_install_line(install_line), file=sys.stderr)
 
 

@@ -169,8 +169,8 @@ MAIL_KEYS = {
 
 RESULT_KEYS = {
     "table": "Required. The table whose rows are sent, including those that exist.",
-    "to": "Required. The name of a receiver, or a list of names. Mail, chat, lamps, calls and receivers with a "
-    "selector take no rows.",
+    "to": "Required. The name of a receiver, or a list of names. Mail, chat, calls, and receivers with `over` or "
+    "a selector take no rows.",
     "where": "A condition in SQL that selects the rows. The default is all.",
     "key": "The column that identifies a row, or a list of columns. The default is the query's `GROUP BY`, or else the "
     "row's id.",

@@ -85,7 +85,7 @@ def test_old_python_is_used_until_it_is_removed_and_then_the_launcher_says_what_
         result = subprocess.run(command, capture_output=True, text=True, check=False)
         assert result.returncode == 1
         assert result.stderr.startswith("edgewater: the system's Python is now python3.99")
-        assert "run the install line again" in result.stderr
+        assert "run the install command again" in result.stderr
 
 
 @pytest.mark.parametrize(("installed", "downloaded", "chosen"), [("1", "2", ""), ("2", "1", "1")])

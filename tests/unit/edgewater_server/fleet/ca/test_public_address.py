@@ -63,7 +63,7 @@ def test_url_is_refused_if_nothing_adds_it_to_the_brokers_certificate(
     assert enroll(authority, *PUBLIC) == 1
     assert "--host hub.example" in capsys.readouterr().err
     assert enroll(authority, "pump-7", *PUBLIC) == 0
-    assert "there is no install line" in capsys.readouterr().err
+    assert "there is no install command" in capsys.readouterr().err
 
     authority.store.set_settings(own_device="")
     assert enroll(authority, *PUBLIC) == 0
