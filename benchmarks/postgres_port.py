@@ -51,6 +51,7 @@ def list_cases(fleet: Fleet) -> list[tuple[str, str, str]]:
         ("one device's hour", "psycopg", hour),
         ("Superset's chart of the last hour", "psycopg", chart),
         ("hourly maximum of each device", "psycopg", hourly),
+        ("a formula over all rows", "psycopg", "SELECT max(sqrt(abs(value)) + ln(1 + value ^ 2)) FROM readings"),
         ("all rows as text, psycopg", "psycopg", ALL_ROWS),
         ("all rows in binary, psycopg", "psycopg binary", ALL_ROWS),
         ("all rows as Arrow, ADBC", "ADBC", ALL_ROWS),

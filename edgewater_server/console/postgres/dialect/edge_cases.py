@@ -56,18 +56,16 @@ _TEMPLATES = {
         ELSE upper(a) END AS VARCHAR)""",
 }
 
-# Where PostgreSQL fails, and DuckDB would return NaN or infinity. The arguments are x[1] and x[2].
+# Where PostgreSQL fails, and DuckDB would return NaN or infinity. The arguments are x and y.
 _OUTSIDE_DOMAIN = {
-    **dict.fromkeys((("acos", 1), ("asin", 1), ("atanh", 1)), "abs(x[1]) > 1 AND NOT isnan(x[1])"),
-    **dict.fromkeys((("sin", 1), ("cos", 1), ("tan", 1), ("cot", 1)), "isinf(x[1])"),
-    **dict.fromkeys((("ln", 1), ("log", 1), ("log10", 1)), "x[1] <= 0"),
-    **dict.fromkeys(
-        (("power", 2), ("pow", 2), ("^", 2)), "isfinite(x[1]) AND isfinite(x[2]) AND NOT isfinite(pow(x[1], x[2]))"
-    ),
-    ("acosh", 1): "x[1] < 1",
-    ("exp", 1): "isfinite(x[1]) AND isinf(exp(x[1]))",
-    ("log", 2): "x[2] IS NOT NULL AND x[1] IS NOT NULL AND (x[1] <= 0 OR x[1] = 1 OR x[2] <= 0)",
-    ("sqrt", 1): "x[1] < 0",
+    **dict.fromkeys((("acos", 1), ("asin", 1), ("atanh", 1)), "abs(x) > 1 AND NOT isnan(x)"),
+    **dict.fromkeys((("sin", 1), ("cos", 1), ("tan", 1), ("cot", 1)), "isinf(x)"),
+    **dict.fromkeys((("ln", 1), ("log", 1), ("log10", 1)), "x <= 0"),
+    **dict.fromkeys((("power", 2), ("pow", 2), ("^", 2)), "isfinite(x) AND isfinite(y) AND NOT isfinite(pow(x, y))"),
+    ("acosh", 1): "x < 1",
+    ("exp", 1): "isfinite(x) AND isinf(exp(x))",
+    ("log", 2): "y IS NOT NULL AND x IS NOT NULL AND (x <= 0 OR x = 1 OR y <= 0)",
+    ("sqrt", 1): "x < 0",
 }
 
 
@@ -90,8 +88,8 @@ def check_domain(call: Node) -> None:
     # The lambda names the argument only once, so that nested calls do not grow exponentially.
     operands = dict(zip("ab", map(dict, arguments), strict=False))
     numbers = ", ".join(f"CAST({operand} AS DOUBLE)" for operand in operands)
-    checked = _guard(condition, f"input is out of range for {name}", "x[1]", "DOUBLE")
-    template = f"CAST(list_transform([[{numbers}]], lambda x: {checked})[1] AS DOUBLE)"
+    checked = _guard(condition, f"input is out of range for {name}", "x", "DOUBLE")
+    template = f"CAST(invoke(lambda {', '.join('xy'[: len(operands)])}: {checked}, {numbers}) AS DOUBLE)"
     replace_node(arguments[0], build(template, **operands))
 
 

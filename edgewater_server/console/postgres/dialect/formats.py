@@ -161,7 +161,7 @@ def _format_number(number: Node, sql_type: str, text: str) -> Node:
         template = rf"regexp_replace(regexp_replace({template}, '0{{0,{optional}}}$', ''), '^(-?)\.$', '\10.')"
     template = f"""CASE WHEN length({significant}) > {len(whole)} OR contains(n, 'n')
         THEN CAST({_TOO_LARGE} AS VARCHAR) ELSE {template} END"""
-    return build(f"CAST(list_transform([x], lambda n: {template})[1] AS VARCHAR)", x=digits)
+    return build(f"CAST(invoke(lambda n: {template}, x) AS VARCHAR)", x=digits)
 
 
 def _rewrite_parsing(node: Node, context: Context) -> Node | None:
