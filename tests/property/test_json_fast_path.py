@@ -1,9 +1,10 @@
-"""The fast path for JSON must give exactly what the general decoder gives, whatever its caches hold."""
+"""The fast path for objects must give exactly what the general decoder gives, whatever its caches hold."""
 
 import json
 import random
 from pathlib import Path
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -116,10 +117,11 @@ def create_general_decoder(keys: str) -> MessageDecoder:
         return create_decoder(keys)
 
 
-def describe_result(decoder: MessageDecoder, topic: str, text: str) -> str:
+def describe_result(decoder: MessageDecoder, topic: str, text: str | bytes) -> str:
     """Return a text, because equality would miss the order of readings, the sign of zero and the type of a number."""
+    payload = text if isinstance(text, bytes) else text.encode("utf-8", "surrogateescape")
     try:
-        items = decoder.decode(topic, text.encode("utf-8", "surrogateescape"), 1_800_000_000_000_000)
+        items = decoder.decode(topic, payload, 1_800_000_000_000_000)
     except DecodeError as error:
         return str(error)
     return repr([replace(item, texts=dict(item.texts)) for item in items])
@@ -140,6 +142,32 @@ def test_random_objects_give_the_same_items_and_errors_as_the_general_decoder(na
             expected = describe_result(general_decoder, topic, text)
             assert describe_result(decoder, topic, text) == expected, (topic, text)
             change_one_field(rng, document)
+
+
+@pytest.mark.parametrize("name", [name for name, (keys, _) in MAPPINGS.items() if "preset" not in keys])
+def test_binary_objects_give_the_same_items_and_errors_as_the_general_decoder(name, seed):
+    keys = MAPPINGS[name][0] + '\nformat = "msgpack"'
+    decoder = create_decoder(keys)
+    general_decoder = create_general_decoder(keys)
+    rng = random.Random(f"{seed} {name}")
+
+    for _ in range(300):
+        try:
+            document = json.loads(format_json(generate_object(rng)))
+            payload = msgspec.msgpack.encode(document | rng.choice([{}] * 8 + [{"b": b"12"}, {"a": "€" * 30_000}]))
+        except ValueError, OverflowError:
+            continue  # MessagePack has no such value.
+        topic = rng.choice(PLAIN_TOPICS)
+        assert describe_result(decoder, topic, payload) == describe_result(general_decoder, topic, payload), document
+
+
+def test_binary_object_does_not_need_the_general_decoder(monkeypatch):
+    decoder = create_decoder(PLAIN + 'format = "msgpack"')
+    monkeypatch.setattr(decoder, "decode_value", None)
+
+    (item,) = decoder.decode("s/one/state", msgspec.msgpack.encode({"level": 2, "pump": {"mode": "idle"}}), 1)
+
+    assert (item.readings, item.texts) == ({"level": 2}, {"pump.mode": "idle"})
 
 
 def test_objects_that_differ_only_in_nesting_keep_their_own_names():

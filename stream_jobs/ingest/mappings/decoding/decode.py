@@ -133,6 +133,7 @@ class MessageDecoder:
             self.encoding = schemas_from.encoding
             self.record_keys = schemas_from.record_keys
         self.skips_json_header = bool(mapping.kafka) and mapping.format in JSON_FORMATS
+        self._is_binary = mapping.format in ("msgpack", "cbor", "avro", "protobuf", *mapping.decoders)
         self._keys = {id(rule): FieldKeys.create(rule) for rule in mapping.rules}
         self.sparkplug = SparkplugNodes(payload_bytes_max) if mapping.format == "sparkplug" else None
         self.payload_bytes_max = payload_bytes_max
@@ -147,7 +148,7 @@ class MessageDecoder:
         self.uniform = UniformDecoder(self, is_enabled=only_paths is None)
 
         self._fast_paths: dict[int, JsonFastPath] = {}
-        if mapping.stream == READINGS and mapping.format == "json" and only_paths is None:
+        if mapping.stream == READINGS and (mapping.format == "json" or self._is_binary) and only_paths is None:
             for rule in mapping.rules:
                 if _allows_fast_path(rule):
                     self._fast_paths[id(rule)] = _create_fast_path(rule, route_type)
@@ -169,7 +170,13 @@ class MessageDecoder:
             if self.skips_json_header and payload[:1] == b"\0":
                 payload = skip_json_header(payload)
 
-            if route.fast_path is not None and (result := route.fast_path.read(payload, route.reading)) is not None:
+            if self._is_binary:
+                value = self.encoding.parse(payload)
+                result = route.fast_path and route.fast_path.read_parsed(value, route.reading)
+            else:
+                result = route.fast_path and route.fast_path.read(payload, route.reading)
+
+            if result is not None:
                 rule = route.rule
                 fields, numbers, texts, size, has_time_key = result
                 device = route.device or self.resolve_device(rule, topic, functools.partial(find_field, fields))
@@ -195,11 +202,12 @@ class MessageDecoder:
 
             if self.mapping.format == "influx":
                 return self.lines.decode(topic, payload, received_us, precision)
-            value = self.encoding.parse(payload)
-            if type(value) is float and (
-                route.rule.texts or route.rule.decimal is DecimalMark.COMMA or payload.strip().isalnum()
-            ):
-                value = self._restore_spelling(route.rule, value, payload)
+            if not self._is_binary:
+                value = self.encoding.parse(payload)
+                if type(value) is float and (
+                    route.rule.texts or route.rule.decimal is DecimalMark.COMMA or payload.strip().isalnum()
+                ):
+                    value = self._restore_spelling(route.rule, value, payload)
         except BinaryPayloadError as error:
             raise BinaryPayloadError(f"{error}; {describe_binary(topic, payload)}") from None
         except DecodeError:
@@ -214,8 +222,6 @@ class MessageDecoder:
 
     def _restore_spelling(self, rule: MappingRule, number: float, payload: bytes) -> float | str:
         """Return the text of a plain value if its spelling matters. JSON takes `1.480` and `12E4` for floats."""
-        if self.mapping.format in ("msgpack", "cbor", "avro", "protobuf", *self.mapping.decoders):
-            return number
         text = decode_text(payload)
         if rule.decimal is DecimalMark.COMMA and read_grouped_number(text, rule.decimal) is not None:
             return text

@@ -1,4 +1,4 @@
-"""A fast path for the most common payload: a JSON object without arrays. No I/O.
+"""A fast path for the most common payload: an object without arrays, in JSON or a binary format. No I/O.
 
 A device sends the same fields every time, so the effect of a rule on a layout of fields is computed once and cached.
 This is for messages that come alone; `uniform_decoder.py` reads those that come together.
@@ -7,7 +7,7 @@ Guarantees: the result is either exactly what the general path in `decode.py` wo
 path is used.
 
 Limits: a rule's layouts take about CACHED_BYTES_MAX of memory (see `CacheBudget`), and the meanings of its last
-CACHED_STRINGS_MAX strings are kept. A payload that is one object has at most PAYLOAD_BYTES_MAX.
+CACHED_STRINGS_MAX strings are kept. A JSON payload has at most PAYLOAD_BYTES_MAX, and a string that many characters.
 """
 
 import functools
@@ -28,10 +28,11 @@ from .payloads import find_field
 CACHED_BYTES_MAX = 32 * MIB
 CACHED_STRINGS_MAX = 256
 PAYLOAD_BYTES_MAX = 4096
-assert PAYLOAD_BYTES_MAX <= STRING_BYTES_MAX  # No string is too long for a reading, so its conversion cannot fail.
+assert 4 * PAYLOAD_BYTES_MAX <= STRING_BYTES_MAX  # No string is too long for a reading, so its conversion cannot fail.
 _EXACT_FLOAT_LIMIT = float(1 << 53)
 _NEGATIVE_LIMIT = -_EXACT_FLOAT_LIMIT
 _BRACE, _QUOTE = b'{"'  # Searching bytes for a number is faster than for other bytes.
+_SUPPORTED_TYPES = frozenset({dict, str, float, int, bool, type(None)})
 _parse_object = msgspec.json.Decoder(dict[str, Any]).decode
 
 ConvertedString = tuple[float | None, str | None]
@@ -41,6 +42,8 @@ ExtractReadings = Callable[[dict[str, Any], str], tuple[dict[str, float], int]]
 
 It raises RejectError if the object needs more than the fast path can do.
 """
+ObjectReadings = tuple[dict[str, Any], dict[str, float], dict[str, str], int, bool]
+"""An object, its numbers and texts, their size in a batch, and whether it has one of OWN_TIME_KEYS."""
 
 
 class _ObjectLayout(NamedTuple):
@@ -74,12 +77,8 @@ class JsonFastPath:
         self._layouts: dict[tuple[object, ...], _ObjectLayout] = {}
         self._budget = CacheBudget(CACHED_BYTES_MAX, [self._layouts])
 
-    def read(
-        self, payload: bytes, reading: str
-    ) -> tuple[dict[str, Any], dict[str, float], dict[str, str], int, bool] | None:
-        """Return None for the general path, or else the object, its numbers and texts, their size in a batch, and
-        whether it has one of OWN_TIME_KEYS.
-        """
+    def read(self, payload: bytes, reading: str) -> ObjectReadings | None:
+        """Read JSON. Return None if it needs the general path."""
         if not 0 < len(payload) <= PAYLOAD_BYTES_MAX or payload[0] != _BRACE:
             return None
         try:
@@ -92,15 +91,28 @@ class JsonFastPath:
             values = [*document.values()]
         else:
             values, inner_names = _flatten(document)
-        quotes, fields, size, has_time_key = self._get_layout(document, values, inner_names, reading)
-        if payload.count(_QUOTE) != quotes:
+        layout = self._get_layout(document, values, inner_names, reading)
+        if payload.count(_QUOTE) != layout.quotes:
             return None  # The layout is not supported, or a field may be there twice.
+        return self._extract(document, values, layout)
 
+    def read_parsed(self, document: object, reading: str) -> ObjectReadings | None:
+        """Read what the parser of a binary format has returned. Return None if it needs the general path."""
+        if type(document) is not dict:
+            return None
+        values, inner_names = _flatten(document)
+        layout = self._get_layout(document, values, inner_names, reading)
+        return None if layout is _UNSUPPORTED else self._extract(document, values, layout)
+
+    def _extract(self, document: dict[str, Any], values: list[Any], layout: _ObjectLayout) -> ObjectReadings | None:
+        _, fields, size, has_time_key = layout
         numbers = {}
         texts = {}
         for name, index in fields:
             value = values[index]
             if type(value) is str:
+                if len(value) > PAYLOAD_BYTES_MAX:
+                    return None
                 number, text = self._convert_string(value)
                 if number is not None:
                     numbers[name] = number
@@ -115,7 +127,7 @@ class JsonFastPath:
                 number = numbers[name] = float(value)  # Comparing an integer with a float would be slower.
             except OverflowError:
                 return None
-            if number >= _EXACT_FLOAT_LIMIT or number <= _NEGATIVE_LIMIT:
+            if not _NEGATIVE_LIMIT < number < _EXACT_FLOAT_LIMIT:
                 return None  # The general path keeps the digits that a float would lose.
 
         if size > ITEM_BYTES_MAX or (texts and len(numbers) + len(texts) > ITEM_READINGS_MAX):
@@ -141,8 +153,7 @@ class JsonFastPath:
 
     def _compute_layout(self, document: dict[str, Any], values: list[Any], reading: str) -> _ObjectLayout:
         """Apply the rule to an object whose values are their own indexes, which reveals the value of each reading."""
-        types = [type(value) for value in values]
-        if list in types:
+        if not _SUPPORTED_TYPES.issuperset(map(type, values)):
             return _UNSUPPORTED
 
         try:
