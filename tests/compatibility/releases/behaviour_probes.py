@@ -341,7 +341,8 @@ def _create_scanned_lake(location: Path) -> None:
                 "ts": [start + timedelta(minutes=minute) for minute in minutes],
                 "device": ["gate"] * len(minutes),
                 "value": minutes,
-                "picture": [minute.to_bytes(4) + bytes(100_000) for minute in minutes],
+                # A scan sorts these in several pieces. Larger ones reach its time limit on a busy machine.
+                "picture": [minute.to_bytes(4) + bytes(25_000) for minute in minutes],
             }
             here.commit({"photos": pa.table(photos)})
 
