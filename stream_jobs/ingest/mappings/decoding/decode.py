@@ -170,11 +170,13 @@ class MessageDecoder:
             if self.skips_json_header and payload[:1] == b"\0":
                 payload = skip_json_header(payload)
 
-            if self._is_binary:
-                value = self.encoding.parse(payload)
-                result = route.fast_path and route.fast_path.read_parsed(value, route.reading)
+            value = self.encoding.parse(payload) if self._is_binary else None
+            if route.fast_path is None:
+                result = None
+            elif self._is_binary:
+                result = route.fast_path.read_parsed(value, route.reading)
             else:
-                result = route.fast_path and route.fast_path.read(payload, route.reading)
+                result = route.fast_path.read(payload, route.reading)
 
             if result is not None:
                 rule = route.rule
