@@ -67,7 +67,7 @@ SABOTAGES = {
         2344, f"{_REFRESH}_collect_changes", "invalid=clip_region(invalid, progress.horizon)", "invalid=invalid"
     ),
     "no-carried-rows": _replace(
-        1707,
+        147,
         "lake.refresh.stored_tables:_find_carry",
         "slicer.select_carry(source, start)",
         "slicer.select_carry(source, start) + ' LIMIT 0'",
