@@ -207,7 +207,7 @@ def test_duplicate_and_save_as_a_panel_can_be_repeated_after_a_lost_answer(brows
     browser.open(f"{stack.url}/dashboards.html", width=LAPTOP[0], height=LAPTOP[1])
     gate.loses_answer = True
     click(browser, "[aria-label='Duplicate Bakery']")
-    wait_for_text(browser, ".failures", "502")
+    wait_for_text(browser, ".failures", "The dashboard may not have been duplicated. The console did not answer")
     click(browser, "[aria-label='Duplicate Bakery']")
     wait_for_text(browser, ".toast", "Duplicated")
 

@@ -49,7 +49,10 @@ async function importFile(file) {
 
 function CreateButtons() {
   const input = useRef(/** @type {HTMLInputElement | null} */ (null));
-  const choose = handleFiles(([file]) => file && attempt("The file was not imported.", () => importFile(file)));
+  const choose = handleFiles(
+    ([file]) =>
+      file && attempt("The file was not imported.", "The file may not have been imported.", () => importFile(file)),
+  );
   return html`
     <span class="bar end" id="create">
       <input ref=${input} type="file" id="file" accept=".json,application/json" hidden onChange=${choose} />
@@ -63,7 +66,7 @@ function CreateButtons() {
 function EditorActions({ item: { id, name, revision, error }, onChanged }) {
   const [isAsking, setAsking] = useState(false);
   const duplicate = () =>
-    attempt("The dashboard was not duplicated.", async () => {
+    attempt("The dashboard was not duplicated.", "The dashboard may not have been duplicated.", async () => {
       /** @type {Api.StoredDashboard} */
       const { dashboard } = await get("dashboard", { id });
       // A copy is a draft, which customers should not see yet.
@@ -73,7 +76,7 @@ function EditorActions({ item: { id, name, revision, error }, onChanged }) {
     });
   const duplicateOnce = (/** @type {MouseEvent} */ { detail: clicks }) => clicks < 2 && duplicate();
   const remove = () =>
-    attempt("The dashboard was not deleted.", async () => {
+    attempt("The dashboard was not deleted.", "The dashboard may not have been deleted.", async () => {
       await submit("delete-dashboard", { id, revision }).finally(onChanged);
       showToast("Deleted");
     });

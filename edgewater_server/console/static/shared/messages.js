@@ -56,14 +56,15 @@ export function describeFailedChange(error) {
 /**
  * Run a change, and show its failure under `title` until the next attempt succeeds.
  * @param {string} title
+ * @param {string} unansweredTitle The title if the answer is lost, in which case the change may have been made.
  * @param {() => Promise<void>} change
  */
-export async function attempt(title, change) {
+export async function attempt(title, unansweredTitle, change) {
   try {
     await change();
     clearFailure(title);
   } catch (error) {
-    reportFailure(title, title, describeFailedChange(error));
+    reportFailure(title, isUnanswered(error) ? unansweredTitle : title, describeFailedChange(error));
   }
 }
 

@@ -78,7 +78,7 @@ function LiveState() {
 function Footer() {
   const name = useUser()?.user;
   const signOut = async () => (await import("./sign_out.js")).signOut(name ?? null);
-  const leave = () => attempt("You are still signed in.", signOut);
+  const leave = () => attempt("You are still signed in.", "You may still be signed in.", signOut);
   const options = Object.entries(THEMES).map(([key, text]) => html`<option value=${key}>${text}</option>`);
   return html`
     <div class="foot small soft">

@@ -142,7 +142,7 @@ function CloseDialog(props) {
 /** @param {{ alarm: Api.Alarm, onChanged: () => void, onAsk: (name: DialogName) => void }} props */
 export function Actions({ alarm, onChanged, onAsk }) {
   const run = (/** @type {() => Promise<void>} */ change) =>
-    attempt("The alarm was not changed.", () => change().then(onChanged));
+    attempt("The alarm was not changed.", "The alarm may not have been changed.", () => change().then(onChanged));
   const button = (/** @type {string} */ label, /** @type {() => void} */ onClick) =>
     html`<${Button} class="plain" aria-label="${label} alarm ${alarm.alarm}" onClick=${onClick}>${label}<//>`;
   const isOpen = alarm.state === "raised";
