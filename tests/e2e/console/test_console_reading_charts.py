@@ -276,7 +276,7 @@ def test_total_of_a_reading_that_is_no_counter_says_so_and_has_no_number(browser
 def test_map_names_all_vans_at_a_depot_ignores_wild_fixes_and_follows_after_a_tap(browser, stack):
     open_dashboard(browser, stack, create(stack, {"kind": "map", "devices": "van-*"}), PHONE)
     browser.until("$('.leaflet-tooltip') !== null")
-    assert list_texts(browser, ".leaflet-tooltip") == ["".join(VANS)]
+    assert list_texts(browser, ".leaflet-tooltip") == ["".join([LONG_NAME, *VANS[1:]])]
     assert list_texts(browser, ".leaflet-control-scale-line")[0] in ("2 km", "3 km", "5 km", "10 km")
     assert browser.value("parseFloat(getComputedStyle($('.map-track')).strokeWidth)") >= 3
 

@@ -10,6 +10,7 @@ from typing import Any
 
 from edgewater.protocol.dead_letter_records import DeadLetter, decode_dead_letter
 from edgewater.protocol.dedup import Outcome, PartitionDedup
+from edgewater.protocol.streams import MARKS
 from edgewater.protocol.time_units import datetime_to_us
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import decode_columns
@@ -99,7 +100,7 @@ def read_log(bootstrap_servers: str) -> tuple[Counter[tuple[str, int, str, Any]]
                 outcome = dedup.apply(record.offset, record.append_time_ms, header, bytes(body)).outcome
                 if outcome is Outcome.MALFORMED:
                     letters.append(decode_dead_letter(record.value))
-                elif outcome is Outcome.ACCEPTED and header is not None:
+                elif outcome is Outcome.ACCEPTED and header is not None and header.stream != MARKS:
                     batch = build_batch(header, decode_columns(header, body), 1)
                     table = build_arrow_table([batch], {column.name: column.type for column in batch.columns})
                     for row in table.to_pylist():
