@@ -16,6 +16,8 @@ from tests.support.wait import DEADLINE_S, until
 
 _COMMAND = (sys.executable, "-P", "-m", "edgewater.cli.main")
 _TIMEOUT_S = 3 * DEADLINE_S
+_EARLIER_RELEASE_SETTLES_S = 3
+"""Releases before 0.7 do not report when their maintenance has caught up."""
 
 
 class LivedSite:
@@ -118,8 +120,11 @@ class LivedSite:
         stepped_s = self.clock.time()
 
         def has_caught_up() -> bool:
-            upkeep = self.read_status("worker").get("upkeep", {})
-            return upkeep.get("elected", False) and upkeep.get("caught_up_us", 0) > stepped_s * 1e6
+            status = self.read_status("worker")
+            upkeep = status.get("upkeep", {})
+            if "caught_up_us" in upkeep:
+                return upkeep["elected"] and upkeep["caught_up_us"] > stepped_s * 1e6
+            return upkeep.get("elected", False) and status["at"] > stepped_s + _EARLIER_RELEASE_SETTLES_S
 
         try:
             self.wait(has_caught_up, "the end of maintenance")
