@@ -141,7 +141,7 @@ class DeviceSenderPool:
             self._directory / device,
             get_gateway(device) or device,  # A child's rows travel in the name of its gateway.
             # Never drop rows when the spool is full: reading the file can wait.
-            SpoolSettings(settings.spool_bytes_max, "reject", settings.compress, settings.ledger),
+            SpoolSettings(settings.spool_bytes_max, "reject", settings.compress, settings.ledger, from_file=True),
             self._clock,
             random_32=lambda: secrets.randbits(32),
         )
@@ -165,9 +165,6 @@ class DeviceSenderPool:
             connect=connect,
             clock=self._clock,
             answer=self._on_submit_result,
-            # This is not the device's only spool, so do not let the log expire its older sessions. The real device may
-            # be offline for months with a full spool.
-            closes=False,
         )
         sender.health_reporter.is_enabled = self._is_live
         return sender

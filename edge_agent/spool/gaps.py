@@ -1,4 +1,4 @@
-"""Encode and merge gap records, which tell the message log that a range of batches will never arrive.
+"""Merge gap records, which tell the message log that a range of batches will never arrive.
 
 A batch is identified by the id of its producer session (the epoch) and by its sequence number in that session (the
 seq). A merged record covers exactly the seqs of its parts. The caller limits how many seqs a record may list.
@@ -13,15 +13,6 @@ from edgewater.protocol import wire
 from edgewater.protocol.wire import GapReason, SkippedBatch
 
 _STREAMS_MAX = 256
-
-
-def encode_gap_record(
-    device: str, epoch: int, seqs: tuple[int, int], reason: GapReason, listed: Sequence[SkippedBatch]
-) -> bytes:
-    """Return the wire message of a gap record for the range `seqs` (first, last)."""
-    return wire.encode_skip(
-        device=device, epoch=epoch, seq_first=seqs[0], seq_last=seqs[1], reason=reason, skipped=listed
-    )
 
 
 def merge_gap_lists(

@@ -23,7 +23,7 @@ from dataclasses import dataclass, field, fields
 from edgewater.protocol import wire
 from edgewater.protocol.wire import GapReason, Kind, SkippedBatch
 
-from .gaps import encode_gap_record, merge_gap_lists
+from .gaps import merge_gap_lists
 
 OVERHEAD_BYTES = 96
 """The space that a message needs beyond its own bytes: its row, its index entry and its share of partly filled pages.
@@ -189,11 +189,14 @@ class PendingChanges:
 class MessageTable:
     """The `messages` table of an open database."""
 
-    def __init__(self, database: sqlite3.Connection, device: str, *, ledger: bool = False) -> None:
+    def __init__(
+        self, database: sqlite3.Connection, device: str, *, ledger: bool = False, from_file: bool = False
+    ) -> None:
         """With `ledger`, every accepted batch is also written to the `ledger` table, which is never trimmed."""
         self._execute = database.execute
         self._device = device
         self._ledger = ledger
+        self._from_file = from_file
         self.totals = SpoolTotals()
         self.counts = SpoolCounters()
 
@@ -382,7 +385,15 @@ class MessageTable:
     ) -> None:
         """Replace all messages within `seqs` (first, last) with one gap record."""
         self.delete(epoch, *seqs, change)
-        message = encode_gap_record(self._device, epoch, seqs, reason, listed)
+        message = wire.encode_skip(
+            device=self._device,
+            epoch=epoch,
+            seq_first=seqs[0],
+            seq_last=seqs[1],
+            reason=reason,
+            skipped=listed,
+            from_file=self._from_file,
+        )
         rows = sum(item.rows for item in listed)
         self.insert(MessageRow(epoch, *seqs, Kind.SKIP.value, "", rows, zlib.crc32(message), message), change)
 

@@ -93,7 +93,9 @@ class SpoolTrimmer:
             if epoch in self.acknowledged:
                 continue  # It has to be trimmed first.
 
-            close = wire.encode_close(device=self._spool.device, epoch=epoch, seq_last=last_seq)
+            close = wire.encode_close(
+                device=self._spool.device, epoch=epoch, seq_last=last_seq, from_file=self._spool.from_file
+            )
             if self._sends_close_records and last_seq and not failover.publish(self._topic, close):
                 return
             crash_point("agent.close")

@@ -49,12 +49,14 @@ class SpooledEpoch(msgspec.Struct, array_like=True, frozen=True):
     """An epoch that is in the device's spool.
 
     `first_seq` is the first seq that the spool holds or, if it holds none, the next one that it will assign. Only the
-    creator of the epoch may cause a `lost` gap record, so a peer that holds copies sets `maker` to False.
+    creator of the epoch may cause a `lost` gap record, so a peer that holds copies sets `maker` to False. An import or
+    a replay sets `from_file`.
     """
 
     epoch: int
     first_seq: int
     maker: bool
+    from_file: bool = False
 
 
 class Hello(msgspec.Struct, array_like=True, frozen=True):

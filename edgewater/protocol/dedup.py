@@ -21,6 +21,9 @@ not newer than that comes from a restored disk image. It is expired and becomes 
 ahead, the timer runs from the epoch's creation time instead of its close. Otherwise forgetting the epoch would expire
 the epochs created after the clock was corrected.
 
+Imports and replays send files in a device's name, while its agent may be offline for months with older epochs. So the
+newest forgotten epoch of a file has its own time, which expires only other epochs of files.
+
 **Deltas.** The full state grows with the number of devices, but a transaction must not. The state can therefore be
 stored as a snapshot followed by deltas, which hold only the devices that have sent records since. After a shard move or
 a reread of the log, any device may have changed, so a full snapshot is needed.
@@ -28,15 +31,16 @@ a reread of the log, any device may have changed, so a full snapshot is needed.
 Guarantees: readers that start from the same state and read the same records reach the same state. Its encoding is
 canonical, so states can be compared as bytes.
 
-Limits: the state has one entry for each epoch that is not yet forgotten, and one number for each device with forgotten
-epochs. A device that restarts every ten minutes has 4,320 epochs. A device's entry is re-encoded only when it changes.
+Limits: the state has one entry for each epoch that is not yet forgotten, and up to two numbers for each device with
+forgotten epochs. A device that restarts every ten minutes has 4,320 epochs. A device's entry is re-encoded only when it
+changes.
 """
 
 from __future__ import annotations
 
 import zlib
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 
 import msgspec
@@ -53,6 +57,12 @@ from .wire import Header, Kind, batch_body
 _VERSION = 2
 _VERSION_WITH_DELTAS = 3
 """The version of a snapshot that deltas may follow. Readers that do not support deltas reject it and must be upgraded.
+"""
+_VERSION_WITH_FORGOTTEN_FILES = 4
+"""The version of a snapshot in which a device has `files_forgotten_s`. Deltas may follow it."""
+_FROM_FILE = 1 << 62
+"""This is added to the stored closing time of a file's epoch. A host that has not been upgraded yet reads a time in the
+far future, and keeps the epoch.
 """
 _FORGET_AFTER_MS = limits.EPOCH_FORGET_AFTER_S * 1000
 _NEVER_MS = 1 << 63
@@ -99,17 +109,30 @@ class EpochState:
 
     acknowledged: int = 0
     closed_at_ms: int = 0
+    from_file: bool = False
+    """The `from_file` of the last record that counted. If an agent has a function named `replay`, its close decides."""
 
 
 @dataclass(slots=True)
 class _DeviceState:
     epochs: dict[int, EpochState] = field(default_factory=dict)
     forgotten_s: int = -1
-    """Latest creation time among the epochs forgotten, or -1."""
+    """The latest creation time among the agent's forgotten epochs, or -1."""
+    files_forgotten_s: int = -1
+    """The same for the epochs of imports and replays."""
     due_ms: int = 0
     """No epoch is forgotten before this append time."""
     encoded: msgspec.Raw | None = None
     """The cached encoding of this device's entry, or None if the device has changed since."""
+
+    @property
+    def is_empty(self) -> bool:
+        return not self.epochs and self.forgotten_s < 0 and self.files_forgotten_s < 0
+
+    def may_have_forgotten(self, epoch: int, from_file: bool) -> bool:
+        """Return True if the epoch is old enough to be one of the forgotten ones."""
+        created_s = epoch_created_s(epoch)
+        return created_s <= self.forgotten_s or (from_file and created_s <= self.files_forgotten_s)
 
 
 @dataclass(slots=True)
@@ -120,7 +143,13 @@ class _ShardState:
     devices: dict[str, _DeviceState] = field(default_factory=dict)
 
 
-_DeviceEntry = tuple[str, int, list[tuple[int, int, int]]]
+class _DeviceEntry(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    name: str
+    forgotten_s: int
+    epochs: list[tuple[int, int, int]]
+    files_forgotten_s: int = -1
+
+
 _ShardEntry = tuple[int, bool, int, int, list[_DeviceEntry]]
 _state_decoder = msgspec.msgpack.Decoder(tuple[int, int, int, msgspec.Raw])
 _shards_decoder = msgspec.msgpack.Decoder(list[_ShardEntry])
@@ -177,7 +206,7 @@ class PartitionDedup:
 
         state = device.epochs.get(header.epoch)
         if state is None:
-            if epoch_created_s(header.epoch) <= device.forgotten_s:
+            if device.may_have_forgotten(header.epoch, header.from_file):
                 return Verdict(Outcome.EXPIRED)
             state = EpochState()
 
@@ -186,6 +215,7 @@ class PartitionDedup:
                 # The close is from a spool copy, or is being reread after the epoch continued.
                 return Verdict(Outcome.DUPLICATE)
             state.closed_at_ms = state.closed_at_ms or append_time_ms
+            state.from_file = header.from_file
             device.due_ms = min(device.due_ms, state.closed_at_ms + _FORGET_AFTER_MS)
             device.epochs[header.epoch] = state
             device.encoded = None
@@ -199,6 +229,7 @@ class PartitionDedup:
         first = state.acknowledged + 1
         state.acknowledged = header.seq_last
         state.closed_at_ms = 0
+        state.from_file = header.from_file
         device.epochs[header.epoch] = state
         device.encoded = None
         return Verdict(_ACCEPTED, first, header.seq_last)
@@ -264,14 +295,14 @@ class PartitionDedup:
             The number of seqs that were only in the deleted records. This is an upper bound, because it includes seqs
             that another partition accepted for a shard that has moved here.
         """
-        ranges: dict[tuple[str, int], list[tuple[int, int]]] = {}
+        remaining: dict[tuple[str, int], list[Header]] = {}
         first_markers: dict[int, Kind] = {}
         for header in headers:
             if header.kind in (Kind.OUT, Kind.IN):
                 if header.table_number > self._shards[header.shard].table_number:
                     first_markers.setdefault(header.shard, header.kind)
             elif header.kind is not Kind.CLOSE:
-                ranges.setdefault((header.device, header.epoch), []).append((header.seq_first, header.seq_last))
+                remaining.setdefault((header.device, header.epoch), []).append(header)
 
         self._changed_devices = None
         if start_ms is None:
@@ -292,7 +323,7 @@ class PartitionDedup:
                 shard.owned = later_shard.owned
                 shard.table_number = later_shard.table_number
                 shard.out_offset = later_shard.out_offset
-            missed_seqs += _catch_up_shard(shard, later_shard, ranges, known_from_s)
+            missed_seqs += _catch_up_shard(shard, later_shard, remaining, known_from_s)
         return missed_seqs
 
     def merge_acknowledged(self, shard: int, other: PartitionDedup) -> None:
@@ -328,13 +359,13 @@ class PartitionDedup:
         state = device_state.epochs.get(epoch)
         return 0 if state is None else state.acknowledged
 
-    def is_expired(self, device: str, epoch: int) -> bool:
+    def is_expired(self, device: str, epoch: int, *, from_file: bool = False) -> bool:
         """Return True if new records of this epoch would be expired."""
         device_state = self._shards[shard_of(device)].devices.get(device)
         return (
             device_state is not None
             and epoch not in device_state.epochs
-            and epoch_created_s(epoch) <= device_state.forgotten_s
+            and device_state.may_have_forgotten(epoch, from_file)
         )
 
     def epochs(self) -> dict[tuple[str, int], EpochState]:
@@ -349,7 +380,7 @@ class PartitionDedup:
         return states
 
     def shard_state(self, shard: int) -> bytes:
-        """Return the body of an IN marker for `shard`: the epochs and the forgotten time of each device."""
+        """Return the body of an IN marker for `shard`: the epochs and the forgotten times of each device."""
         return msgspec.msgpack.encode(_entries(self._shards[shard]))
 
     def to_bytes(self, *, changed_later: bool = False) -> bytes:
@@ -359,6 +390,8 @@ class PartitionDedup:
             for number, shard in sorted(self._shards.items())
         ]
         version = _VERSION_WITH_DELTAS if changed_later else _VERSION
+        if any(device.files_forgotten_s >= 0 for shard in self._shards.values() for device in shard.devices.values()):
+            version = _VERSION_WITH_FORGOTTEN_FILES
         return _append_checksum(msgspec.msgpack.encode((version, self.partition, self.next_offset, shards)))
 
     def encode_delta(self) -> bytes | None:
@@ -370,7 +403,7 @@ class PartitionDedup:
         for name in sorted(self._changed_devices):
             number = shard_of(name)
             device = self._shards[number].devices[name]
-            if device.epochs or device.forgotten_s >= 0:
+            if not device.is_empty:
                 shards.setdefault(number, []).append(device.encoded or _encode_device(name, device))
         return _append_checksum(msgspec.msgpack.encode((self.next_offset, sorted(shards.items()))))
 
@@ -396,12 +429,12 @@ class PartitionDedup:
         """
         snapshot, *deltas = unpack_chunks(data)
         content = _verify_checksum(snapshot)
-        require_supported_version(content, _VERSION_WITH_DELTAS, "deduplication state")
+        require_supported_version(content, _VERSION_WITH_FORGOTTEN_FILES, "deduplication state")
 
         try:
             version, partition, next_offset, raw = _state_decoder.decode(content)
-            if version not in (_VERSION, _VERSION_WITH_DELTAS):
-                raise DecodeError(f"deduplication state of version {version}; this program reads 2 and 3")
+            if version < _VERSION:
+                raise DecodeError(f"deduplication state of version {version}; this program reads 2 to 4")
             shards = _shards_decoder.decode(raw)
         except DECODE_ERRORS as error:
             raise DecodeError(f"not a deduplication state: {error}") from None
@@ -440,18 +473,21 @@ def _forget(device: _DeviceState, append_time_ms: int) -> None:
         due_ms = max(state.closed_at_ms, created_s * 1000) + _FORGET_AFTER_MS
         if append_time_ms >= due_ms:
             del device.epochs[epoch]
-            device.forgotten_s = max(created_s, device.forgotten_s)
+            if state.from_file:
+                device.files_forgotten_s = max(created_s, device.files_forgotten_s)
+            else:
+                device.forgotten_s = max(created_s, device.forgotten_s)
             device.encoded = None
         else:
             device.due_ms = min(device.due_ms, due_ms)
 
 
 def _catch_up_shard(
-    shard: _ShardState, later: _ShardState, ranges: dict[tuple[str, int], list[tuple[int, int]]], known_from_s: int
+    shard: _ShardState, later: _ShardState, remaining: dict[tuple[str, int], list[Header]], known_from_s: int
 ) -> int:
     """Advance each epoch to the lowest acknowledged seq from which the remaining records lead to the state `later`.
 
-    Return the number of seqs skipped. `ranges` has the seqs of the remaining records in log order. The order matters,
+    Return the number of seqs skipped. `remaining` has the headers of each epoch in log order. The order matters,
     because a late copy of a deleted batch says nothing about the records before it.
 
     Epochs that `later` has forgotten, but that were created after `known_from_s`, were still known before the remaining
@@ -462,25 +498,28 @@ def _catch_up_shard(
         target = shard.devices.setdefault(name, _DeviceState())
         target.due_ms = 0
         target.encoded = None
-        forgotten_before_s = target.forgotten_s
+        before = replace(target)
         target.forgotten_s = max(target.forgotten_s, min(device.forgotten_s, known_from_s))
+        target.files_forgotten_s = max(target.files_forgotten_s, min(device.files_forgotten_s, known_from_s))
 
         forgotten = {}
-        for (sender, epoch), seq_ranges in ranges.items():
+        for (sender, epoch), headers in remaining.items():
             if sender != name or epoch in device.epochs:
                 continue
-            if target.forgotten_s < epoch_created_s(epoch) <= device.forgotten_s:
-                forgotten[epoch] = EpochState(max(last for _, last in seq_ranges))
+            from_file = all(header.from_file for header in headers)
+            if device.may_have_forgotten(epoch, from_file) and not target.may_have_forgotten(epoch, from_file):
+                forgotten[epoch] = EpochState(max(header.seq_last for header in headers), from_file=from_file)
 
         for epoch, state in (device.epochs | forgotten).items():
-            if epoch not in target.epochs and epoch_created_s(epoch) <= forgotten_before_s:
+            if epoch not in target.epochs and before.may_have_forgotten(epoch, state.from_file):
                 continue  # It was fully written and then forgotten here; the log has been truncated since.
             resume_seq = state.acknowledged
-            for first, last in reversed(ranges.get((name, epoch), ())):
-                if first <= resume_seq <= last:
-                    resume_seq = first - 1
+            for header in reversed(remaining.get((name, epoch), ())):
+                if header.seq_first <= resume_seq <= header.seq_last:
+                    resume_seq = header.seq_first - 1
 
             target_state = target.epochs.setdefault(epoch, EpochState())
+            target_state.from_file = state.from_file
             missed_seqs += max(0, resume_seq - target_state.acknowledged)
             target_state.acknowledged = max(target_state.acknowledged, resume_seq)
             # After a log truncation this state can be ahead of `later`. The batch that would cancel the timer is then a
@@ -502,15 +541,16 @@ def _keep_higher(target: _ShardState, source: _ShardState) -> None:
         target_device.encoded = None
 
         for epoch in target_device.epochs.keys() - device.epochs.keys():
-            if epoch_created_s(epoch) <= device.forgotten_s:
+            if device.may_have_forgotten(epoch, target_device.epochs[epoch].from_file):
                 del target_device.epochs[epoch]
 
         for epoch, state in device.epochs.items():
-            if epoch not in target_device.epochs and epoch_created_s(epoch) <= target_device.forgotten_s:
+            if epoch not in target_device.epochs and target_device.may_have_forgotten(epoch, state.from_file):
                 continue
             if epoch not in target_device.epochs or target_device.epochs[epoch].acknowledged < state.acknowledged:
-                target_device.epochs[epoch] = EpochState(state.acknowledged)
+                target_device.epochs[epoch] = EpochState(state.acknowledged, from_file=state.from_file)
         target_device.forgotten_s = max(target_device.forgotten_s, device.forgotten_s)
+        target_device.files_forgotten_s = max(target_device.files_forgotten_s, device.files_forgotten_s)
 
 
 def _entries(shard: _ShardState) -> list[msgspec.Raw]:
@@ -518,13 +558,19 @@ def _entries(shard: _ShardState) -> list[msgspec.Raw]:
     return [
         device.encoded or _encode_device(name, device)
         for name, device in sorted(shard.devices.items())
-        if device.epochs or device.forgotten_s >= 0
+        if not device.is_empty
     ]
 
 
 def _encode_device(name: str, device: _DeviceState) -> msgspec.Raw:
-    epochs = [(epoch, state.acknowledged, state.closed_at_ms) for epoch, state in sorted(device.epochs.items())]
-    device.encoded = msgspec.Raw(msgspec.msgpack.encode((name, device.forgotten_s, epochs)))
+    epochs = [
+        (epoch, state.acknowledged, state.closed_at_ms + _FROM_FILE * state.from_file)
+        for epoch, state in sorted(device.epochs.items())
+    ]
+    entry = [name, device.forgotten_s, epochs]
+    if device.files_forgotten_s >= 0:  # That takes 30 days, so the hosts of a cluster can be upgraded one at a time.
+        entry.append(device.files_forgotten_s)
+    device.encoded = msgspec.Raw(msgspec.msgpack.encode(entry))
     return device.encoded
 
 
@@ -534,7 +580,10 @@ def _restored(owned: bool, table_number: int, out_offset: int, entries: list[_De
 
 def _restore_devices(entries: list[_DeviceEntry]) -> dict[str, _DeviceState]:
     devices = {}
-    for name, forgotten_s, epoch_entries in entries:
-        epochs = {epoch: EpochState(acknowledged, closed_at_ms) for epoch, acknowledged, closed_at_ms in epoch_entries}
-        devices[name] = _DeviceState(epochs, forgotten_s)
+    for entry in entries:
+        epochs = {}
+        for epoch, acknowledged, stored_ms in entry.epochs:
+            from_file = stored_ms >= _FROM_FILE
+            epochs[epoch] = EpochState(acknowledged, stored_ms - _FROM_FILE * from_file, from_file)
+        devices[entry.name] = _DeviceState(epochs, entry.forgotten_s, entry.files_forgotten_s)
     return devices

@@ -47,6 +47,7 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 
 from .columns import FIXED_WIDTH, TYPES, Column, check_column
 from .names import EPOCH_MAX, check_device, check_function, check_stream
+from .streams import IMPORTED, REPLAYED
 
 _MAGIC = b"\xedG"
 _FIXED = struct.Struct("<2sHBBBBQQQIIII8sBBBB")
@@ -74,6 +75,7 @@ _NO_VERSION = bytes(limits.FUNCTION_VERSION_BYTES)
 _SEQ_MAX = 1 << 62
 _COMPRESS_FROM_BYTES = 512
 _NAME_CACHE_SIZE = 1 << 17
+_FILE_FUNCTIONS = frozenset((IMPORTED, REPLAYED))
 assert _FIXED.size == 60
 
 
@@ -131,6 +133,11 @@ class Header(msgspec.Struct, frozen=True, gc=False):
     body_raw_bytes: int
     body_crc32: int
     header_bytes: int
+
+    @property
+    def from_file(self) -> bool:
+        """Whether an import or a replay sent the message, as opposed to the device's agent."""
+        return self.function in _FILE_FUNCTIONS
 
     @property
     def table_number(self) -> int:
@@ -311,7 +318,14 @@ def encode_part(header: Header, body: bytes, rows: int) -> bytes:
 
 
 def encode_skip(
-    *, device: str, epoch: int, seq_first: int, seq_last: int, reason: GapReason, skipped: Sequence[SkippedBatch] = ()
+    *,
+    device: str,
+    epoch: int,
+    seq_first: int,
+    seq_last: int,
+    reason: GapReason,
+    skipped: Sequence[SkippedBatch] = (),
+    from_file: bool = False,
 ) -> bytes:
     """Encode a gap record for `seq_first` to `seq_last`. `skipped` lists each batch, or is empty if unknown."""
     body = b""
@@ -337,15 +351,22 @@ def encode_skip(
         seq_first=seq_first,
         seq_last=seq_last,
         rows=min(sum(batch.rows for batch in skipped), 0xFFFFFFFF),
+        function=IMPORTED if from_file else "",
         reason=reason,
         compress=True,
     )
 
 
-def encode_close(*, device: str, epoch: int, seq_last: int) -> bytes:
+def encode_close(*, device: str, epoch: int, seq_last: int, from_file: bool = False) -> bytes:
     """Encode a close record: a hint that the epoch's creator will send no seq above `seq_last`."""
     return _encode_message(
-        Kind.CLOSE, b"", device=check_device(device), epoch=epoch, seq_first=seq_last, seq_last=seq_last
+        Kind.CLOSE,
+        b"",
+        device=check_device(device),
+        epoch=epoch,
+        seq_first=seq_last,
+        seq_last=seq_last,
+        function=IMPORTED if from_file else "",
     )
 
 

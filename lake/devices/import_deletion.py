@@ -129,10 +129,10 @@ class LakeImportedRows(LakeLiveReadings):
         missing = dict(sessions)
         for name, partition in self._lake.list_positions():
             if name == job and (state := self._lake.read_position(job, partition).state):
-                epochs = PartitionDedup.from_bytes(state).epochs()
-                missing = {
-                    key: seq for key, seq in missing.items() if key not in epochs or epochs[key].acknowledged < seq
-                }
+                dedup = PartitionDedup.from_bytes(state)
+                arrived = {key for key, epoch in dedup.epochs().items() if epoch.acknowledged >= missing.get(key, 0)}
+                forgotten = {key for key in missing if dedup.is_expired(*key, from_file=True)}
+                missing = {key: seq for key, seq in missing.items() if key not in arrived and key not in forgotten}
         return not missing
 
     def list_frozen_tables(self, first_us: Mapping[str, int]) -> list[str]:

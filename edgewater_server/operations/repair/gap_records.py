@@ -155,9 +155,9 @@ class _GapPlanner:
             return
         session = header.device, header.epoch
         if header.kind is Kind.CLOSE:
-            self._skip_up_to(session, header.seq_last, record.offset)
+            self._skip_up_to(session, header.seq_last, record.offset, header.from_file)
         elif header.device and not self._is_out_of_order(header, record.offset):
-            self._skip_up_to(session, header.seq_first - 1, record.offset)
+            self._skip_up_to(session, header.seq_first - 1, record.offset, header.from_file)
 
         verdict = self._dedup.apply(self._dedup.next_offset, record.append_time_ms, header, bytes(body))
         if verdict.outcome is Outcome.ACCEPTED:
@@ -194,22 +194,24 @@ class _GapPlanner:
 
     def _catch_up(self, state: PartitionDedup) -> None:
         for session, epoch_state in state.epochs().items():
-            self._skip_up_to(session, epoch_state.acknowledged, state.next_offset)
+            self._skip_up_to(session, epoch_state.acknowledged, state.next_offset, epoch_state.from_file)
 
-    def _skip_up_to(self, session: _Session, seq_last: int, before_offset: int) -> None:
+    def _skip_up_to(self, session: _Session, seq_last: int, before_offset: int, from_file: bool) -> None:
         """Add a gap record before `before_offset` if the session has not reached `seq_last` and never would."""
         device, epoch = session
         acknowledged = self._dedup.acknowledged(device, epoch)
-        if seq_last <= acknowledged or not self._dedup.owns(device) or self._dedup.is_expired(device, epoch):
+        if seq_last <= acknowledged or not self._dedup.owns(device):
+            return
+        if self._dedup.is_expired(device, epoch, from_file=from_file):
             return
 
         earliest = max(self._accepted_at.get(session, 0), self._moved_at.get(shard_of(device), 0))
-        message = _encode_gap(session, acknowledged + 1, seq_last)
+        message = _encode_gap(session, acknowledged + 1, seq_last, from_file)
         offset = self._place(message, range(earliest, before_offset))
         if offset is None and self._states[-1].acknowledged(device, epoch) >= seq_last:
             # The batches that were accepted since the damage are late duplicates of some of the lost ones. The gap
             # record has to precede them, so it covers them too. Readers count only the seqs that are new to them.
-            message = _encode_gap(session, 1, seq_last)
+            message = _encode_gap(session, 1, seq_last, from_file)
             if index := bisect_left(self._free, before_offset):
                 offset = self._place(message, range(self._free[index - 1], before_offset))
 
@@ -227,6 +229,13 @@ class _GapPlanner:
         return offset
 
 
-def _encode_gap(session: _Session, seq_first: int, seq_last: int) -> bytes:
+def _encode_gap(session: _Session, seq_first: int, seq_last: int, from_file: bool) -> bytes:
     device, epoch = session
-    return encode_skip(device=device, epoch=epoch, seq_first=seq_first, seq_last=seq_last, reason=GapReason.DAMAGED)
+    return encode_skip(
+        device=device,
+        epoch=epoch,
+        seq_first=seq_first,
+        seq_last=seq_last,
+        reason=GapReason.DAMAGED,
+        from_file=from_file,
+    )

@@ -178,7 +178,8 @@ class BridgeMessageHandler:
                 self._track_children(device, payload, time_us)
             elif is_live:
                 self._devices.record_batch(device, time_us, rows, header.seq_last)
-            elif header.body_version != CHILDREN_VERSION:  # A child's history is no sign of life, nor its gateway's.
+            elif rows and header.body_version != CHILDREN_VERSION:
+                # A child's history is no sign of life, nor its gateway's.
                 self._devices.record_indirect_rows(device, time_us, rows)
             self._bridge_log.queue_message(partition, payload, decision)
             return
@@ -193,7 +194,7 @@ class BridgeMessageHandler:
                 # The log lacks batches that the device has deleted after they were acknowledged. The device will not
                 # list this session in a hello again, so make up a hello for it. A session that is entirely unknown here
                 # went to a different log.
-                session = SpooledEpoch(header.epoch, header.seq_last + 1, True)
+                session = SpooledEpoch(header.epoch, header.seq_last + 1, True, header.from_file)
                 self._hellos.add(device, make_hello(INVITATION, (session,)), header.epoch)
         else:
             self._counters.void += 1

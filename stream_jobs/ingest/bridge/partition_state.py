@@ -105,7 +105,8 @@ class BridgePartitionState:
 
     def acknowledged_seq(self, device: str, epoch: int) -> int:
         """Return the seq up to which the device may delete batches from its spool."""
-        if self._expired and self.dedup.is_expired(device, epoch):
+        # Only expired sessions are put into `_expired`, so the check that is wider for files is right for all of them.
+        if self._expired and self.dedup.is_expired(device, epoch, from_file=True):
             return self._expired.get((device, epoch), 0)
         return self.dedup.acknowledged(device, epoch)
 
@@ -159,7 +160,7 @@ class BridgePartitionState:
         key = (device, session.epoch)
         if not self.dedup.owns(device):
             return HelloAction.ANSWER
-        if self.dedup.is_expired(*key):
+        if self.dedup.is_expired(*key, from_file=session.from_file):
             if key not in self._ahead:
                 _put_bounded(self._expired, key, session.first_seq - 1, EXPIRED_MAX)
             return HelloAction.ANSWER
@@ -183,6 +184,7 @@ class BridgePartitionState:
             seq_first=self.acknowledged_seq(*key) + 1,
             seq_last=session.first_seq - 1,
             reason=GapReason.LOST,
+            from_file=session.from_file,
         )
         ticket = self._issue_ticket(parse_message_header(message), key, session.first_seq - 1)
         return LostRange(ticket, message)

@@ -14,9 +14,13 @@ from paho.mqtt import publish
 from starlette.testclient import TestClient
 
 import lake
+from edgewater.protocol.dedup import PartitionDedup
 from edgewater.status.status_file import read_status
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.monitoring.status_poller import StatusPoller
+from lake.commits import open_commits
+from lake.devices.completeness import DEFAULT_JOB
+from lake.user_transactions.commit import commit_pending_rows
 from tests.support.forked import run
 from tests.support.processes import Product, edgewater
 from tests.support.services.running_stack import RunningStack
@@ -64,6 +68,16 @@ def in_lake(up: RunningStack, count: int) -> Counter[Reading]:
     return Counter(zip(*(column.to_pylist() for column in found.columns), strict=True))
 
 
+def list_closed_sessions(up: RunningStack) -> set[tuple[str, int]]:
+    """Return the sessions of imports that the lake's deduplication state is going to forget."""
+    with open_commits(up.directory / "lake") as commits:
+        commit_pending_rows(commits)
+        partitions = [partition for job, partition in commits.list_positions() if job == DEFAULT_JOB]
+        states = [commits.read_position(DEFAULT_JOB, partition).state for partition in partitions]
+    sessions = [item for state in states if state for item in PartitionDedup.from_bytes(state).epochs().items()]
+    return {key for key, session in sessions if session.from_file and session.closed_at_ms}
+
+
 def test_import_resumes_after_kills_and_ctrl_c_and_imports_only_appended_rows(up: RunningStack, tmp_path: Path) -> None:
     path = tmp_path / "presses.csv"
     expected = write(path, range(ROWS))
@@ -97,6 +111,12 @@ def test_import_resumes_after_kills_and_ctrl_c_and_imports_only_appended_rows(up
     assert in_lake(up, expected.total()) == expected
     assert product.start().wait() == 0, product.tail()
     assert "all 181,000 rows are already imported" in product.tail()
+
+    newest = lake.open(up.directory / "lake").query("SELECT device, max(epoch) FROM readings GROUP BY device")
+    sessions = {tuple(row.values()) for row in newest.dicts()}
+    write(path, range(ROWS + 1_000, ROWS + 1_005))
+    assert product.start().wait() == 0, product.tail()
+    until(lambda: sessions <= list_closed_sessions(up), what="the next run to close the sessions of the one before")
 
 
 def run_until_killed(up: RunningStack, point: str, *words: str | Path) -> None:

@@ -201,7 +201,7 @@ SABOTAGES = (
     ),
     Sabotage(
         "records of a forgotten epoch are not accepted",
-        (Edit(f"{DEDUP}_apply", "if epoch_created_s(header.epoch) <= device.forgotten_s:", "if False:"),),
+        (Edit(f"{DEDUP}_apply", "if device.may_have_forgotten(header.epoch, header.from_file):", "if False:"),),
         focus=("month", "restore", "copy", "device", "wait"),
     ),
     Sabotage(

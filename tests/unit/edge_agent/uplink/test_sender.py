@@ -296,6 +296,25 @@ def test_close_record_is_sent_only_if_closes_is_set(tmp_path: Path, closes: bool
     bench.spool.close()
 
 
+@pytest.mark.parametrize("from_file", [True, False])
+def test_hello_gap_record_and_close_say_whether_they_are_from_a_file(tmp_path: Path, from_file: bool) -> None:
+    before = Bench(tmp_path, SpoolSettings(from_file=from_file))
+    before.sender.run_once([SubmittedBatch(0, batch())])
+    before.spool._execute("UPDATE messages SET message = zeroblob(40)")
+    before.spool.close()
+
+    bench = Bench(tmp_path, SpoolSettings(from_file=from_file))
+    (session,) = bench.spool.list_sessions()
+    connection = bench.complete_handshake()
+    for acknowledged in (0, 1):
+        bench.acknowledge(connection, (session.epoch, acknowledged))
+    bench.spool.close()
+
+    hello, gap, close = (payload for _, payload in bench.published)
+    marked = [*acknowledgements.decode_hello(hello).epochs, parse_message_header(gap), parse_message_header(close)]
+    assert [item.from_file for item in marked] == [from_file] * 3
+
+
 class TestNewEpochs:
     """A session whose epoch has a wrong time is ended, because deduplication might take it for an old copy's."""
 

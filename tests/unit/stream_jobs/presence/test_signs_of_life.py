@@ -101,6 +101,10 @@ def test_import_under_the_name_of_a_silent_device_is_no_sign_of_life() -> None:
         bridge.receive([(batch_topic(name), wire.encode_batch(history.body, children=True, **header))])
         assert [(device["seen_at"], device["rows"]) for device in bridge._devices.list_all()] == [(seen_at, 3)]
 
+        close = wire.encode_close(device="gateway", epoch=epoch(), seq_last=0, from_file=True)
+        bridge.receive([(batch_topic("gateway"), close)])
+        assert len(bridge._devices.list_all()) == 1
+
 
 @pytest.mark.parametrize(("is_live", "reports"), [(True, 1), (False, 0)])
 def test_sender_of_an_import_reports_no_shutdown_for_the_device(tmp_path, is_live, reports) -> None:

@@ -12,6 +12,7 @@ import lake
 from edge_agent.file_import.imports import lake_deletions
 from edge_agent.file_import.imports.import_store import ImportStore
 from edgewater.errors import StopError
+from edgewater.limits import EPOCH_FORGET_AFTER_S
 from edgewater.protocol import columns, wire
 from edgewater.protocol.import_folders import DeletionNote, noting_deletion
 from edgewater.protocol.names import new_epoch
@@ -53,6 +54,19 @@ def test_undo_keeps_corrected_readings_that_another_import_has_too(tmp_path: Pat
     assert levels(harness) == [(2, 12), (3, 13), (5, 15)]
     harness.undo(2)
     assert levels(harness) == []
+
+
+def test_undo_does_not_wait_for_a_session_that_has_been_forgotten(tmp_path: Path) -> None:
+    harness = ImportHarness(tmp_path)
+    run(harness, write(harness, "a.csv", {1: 1}))
+    run(harness, write(harness, "b.csv", {2: 2}))
+    [(first_epoch,)] = harness.query("SELECT min(epoch) FROM readings")
+    harness.append(wire.encode_close(device="pump", epoch=first_epoch, seq_last=1, from_file=True))
+    harness.clock.advance(2 * EPOCH_FORGET_AFTER_S)
+    harness.send_live(("pump", "level", START_US + 3 * MINUTE_US, 3.0))
+
+    harness.undo(1)
+    assert levels(harness) == [(2, 2), (3, 3)]
 
 
 def test_different_readings_ask_and_an_undone_replacement_lets_the_old_file_in_again(harness: ImportHarness) -> None:

@@ -2,7 +2,7 @@
 
 from edgewater import limits
 from edgewater.protocol.acknowledgements import SpooledEpoch
-from edgewater.protocol.dedup import PartitionDedup
+from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.names import epoch_created_s
 from edgewater.protocol.shard_tables import first_table
 from edgewater.protocol.sharding import shard_of
@@ -239,6 +239,22 @@ def test_expired_session_can_be_drained() -> None:
     assert bridge.acknowledged_seq(DEVICE, EPOCH) == 5
     assert bridge.progressed == {(DEVICE, EPOCH)}
     assert bridge.dedup.acknowledged(DEVICE, EPOCH) == 0, "the fold keeps nothing of it"
+
+
+def test_restored_spool_of_a_forgotten_import_reports_no_loss() -> None:
+    bridge = _bridge()
+    held = SpooledEpoch(EPOCH, 2, True, from_file=True)
+    lost = bridge.handle_hello(DEVICE, held, at_end=True)
+    assert isinstance(lost, LostRange)
+    bridge.complete_append(lost.ticket, 0, NOW_MS)
+    close = parse_message_header(encode_close(device=DEVICE, epoch=EPOCH, seq_last=1, from_file=True))
+    bridge.complete_append(_take(bridge, close), 1, NOW_MS)
+    later_ms = NOW_MS + limits.EPOCH_FORGET_AFTER_S * 1000
+    assert bridge.apply_read(2, later_ms, lost.ticket.header).outcome is Outcome.EXPIRED
+
+    restarted = BridgePartitionState(bridge.dedup)
+    assert restarted.handle_hello(DEVICE, held, at_end=True) is HelloAction.ANSWER
+    assert restarted.acknowledged_seq(DEVICE, EPOCH) == 1
 
 
 def test_session_that_expires_with_its_own_next_batch_can_be_drained() -> None:
