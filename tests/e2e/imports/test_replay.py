@@ -15,12 +15,15 @@ import pytest
 
 from edge_agent.spool.inspection import find_spool_folders
 from edge_agent.spool.spool import read_ledger
+from edgewater.limits import EPOCH_FORGET_AFTER_S
 from edgewater.protocol.dedup import Outcome, PartitionDedup
+from edgewater.protocol.names import epoch_created_s
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import decode_header
 from stream_jobs.kafka.client import LogClient
 from tests.support.fakes.acknowledger import Acknowledger
 from tests.support.fakes.replay_harness import Reading, columns_of, readings_of
+from tests.support.fakes.worker_fakes import readings_message
 from tests.support.ports import free_port
 from tests.support.processes import ROOT, Product, edgewater
 from tests.support.services.servers import Services
@@ -149,7 +152,13 @@ def test_replay_sends_each_row_once_and_repeats_a_file_only_with_again(
     Command(tmp_path, embedded_mqtt.url, tmp_path / "other.csv", "--again").ends()
     assert in_order(responder.accepted) == (expected + more) * 2
     assert sorted(responder.accepted) == command.ledger()
-    assert responder.closed == [], "a month later the log would refuse what the device itself still holds"
+
+    # Months later, the device's own agent delivers a session that is older than the replays.
+    device, first_epoch = responder.closed[0]
+    backlog, _ = decode_header(readings_message(device, 1, epoch_id=first_epoch - (1 << 32)))
+    later_ms = (epoch_created_s(first_epoch) + 2 * EPOCH_FORGET_AFTER_S) * 1000
+    assert responder.dedup.apply(responder.dedup.next_offset, later_ms, backlog).outcome is Outcome.ACCEPTED
+    assert not responder.dedup.epochs().keys() & responder.closed
 
 
 @pytest.mark.extended
