@@ -60,7 +60,7 @@ _VERSION_WITH_DELTAS = 3
 """
 _VERSION_WITH_FORGOTTEN_FILES = 4
 """The version of a snapshot in which a device has `files_forgotten_s`. Deltas may follow it."""
-_FROM_FILE = 1 << 62
+_FROM_FILE_FLAG = 1 << 62
 """This is added to the stored closing time of a file's epoch. A host that has not been upgraded yet reads a time in the
 far future, and keeps the epoch.
 """
@@ -110,7 +110,10 @@ class EpochState:
     acknowledged: int = 0
     closed_at_ms: int = 0
     from_file: bool = False
-    """The `from_file` of the last record that counted. If an agent has a function named `replay`, its close decides."""
+    """Whether the epoch is that of an import or a replay.
+
+    The last record that counted decides. So an agent's close record resets it if a function is named `replay`.
+    """
 
 
 @dataclass(slots=True)
@@ -251,7 +254,7 @@ class PartitionDedup:
             devices = _shard_decoder.decode(batch_body(header, memoryview(body)))
         except (DecodeError, *DECODE_ERRORS):
             return Verdict(Outcome.FENCED)
-        incoming = _restored(owned=True, table_number=header.table_number, out_offset=-1, entries=devices)
+        incoming = _restore_shard(owned=True, table_number=header.table_number, out_offset=-1, entries=devices)
         _keep_higher(incoming, shard)
         self._shards[header.shard] = incoming
         return Verdict(Outcome.MOVED)
@@ -443,7 +446,9 @@ class PartitionDedup:
 
         dedup = cls(partition, ())
         dedup.next_offset = next_offset
-        dedup._shards = {number: _restored(owned, table, out, devices) for number, owned, table, out, devices in shards}
+        dedup._shards = {
+            number: _restore_shard(owned, table, out, devices) for number, owned, table, out, devices in shards
+        }
         for delta in deltas:
             dedup._apply_delta(delta)
         return dedup
@@ -564,7 +569,7 @@ def _entries(shard: _ShardState) -> list[msgspec.Raw]:
 
 def _encode_device(name: str, device: _DeviceState) -> msgspec.Raw:
     epochs = [
-        (epoch, state.acknowledged, state.closed_at_ms + _FROM_FILE * state.from_file)
+        (epoch, state.acknowledged, state.closed_at_ms + _FROM_FILE_FLAG * state.from_file)
         for epoch, state in sorted(device.epochs.items())
     ]
     entry = [name, device.forgotten_s, epochs]
@@ -574,7 +579,7 @@ def _encode_device(name: str, device: _DeviceState) -> msgspec.Raw:
     return device.encoded
 
 
-def _restored(owned: bool, table_number: int, out_offset: int, entries: list[_DeviceEntry]) -> _ShardState:
+def _restore_shard(owned: bool, table_number: int, out_offset: int, entries: list[_DeviceEntry]) -> _ShardState:
     return _ShardState(owned, table_number, out_offset, _restore_devices(entries))
 
 
@@ -583,7 +588,7 @@ def _restore_devices(entries: list[_DeviceEntry]) -> dict[str, _DeviceState]:
     for entry in entries:
         epochs = {}
         for epoch, acknowledged, stored_ms in entry.epochs:
-            from_file = stored_ms >= _FROM_FILE
-            epochs[epoch] = EpochState(acknowledged, stored_ms - _FROM_FILE * from_file, from_file)
+            from_file = stored_ms >= _FROM_FILE_FLAG
+            epochs[epoch] = EpochState(acknowledged, stored_ms - _FROM_FILE_FLAG * from_file, from_file)
         devices[entry.name] = _DeviceState(epochs, entry.forgotten_s, entry.files_forgotten_s)
     return devices

@@ -45,6 +45,7 @@ MARKS = "edgewater_marks"
 
 IMPORTED, REPLAYED = "import", "replay"
 """The function names that batches from imported and replayed files carry."""
+FILE_FUNCTIONS = (IMPORTED, REPLAYED)
 
 MINUTES = "readings_1m"
 RESERVED_TABLES = frozenset({MINUTES, READINGS_TEXT, "skipped", DEAD_LETTERS, CLOCK_CORRECTIONS})

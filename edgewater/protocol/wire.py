@@ -47,7 +47,7 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 
 from .columns import FIXED_WIDTH, TYPES, Column, check_column
 from .names import EPOCH_MAX, check_device, check_function, check_stream
-from .streams import IMPORTED, REPLAYED
+from .streams import FILE_FUNCTIONS, IMPORTED
 
 _MAGIC = b"\xedG"
 _FIXED = struct.Struct("<2sHBBBBQQQIIII8sBBBB")
@@ -75,7 +75,6 @@ _NO_VERSION = bytes(limits.FUNCTION_VERSION_BYTES)
 _SEQ_MAX = 1 << 62
 _COMPRESS_FROM_BYTES = 512
 _NAME_CACHE_SIZE = 1 << 17
-_FILE_FUNCTIONS = frozenset((IMPORTED, REPLAYED))
 assert _FIXED.size == 60
 
 
@@ -137,7 +136,7 @@ class Header(msgspec.Struct, frozen=True, gc=False):
     @property
     def from_file(self) -> bool:
         """Whether an import or a replay sent the message, as opposed to the device's agent."""
-        return self.function in _FILE_FUNCTIONS
+        return self.function in FILE_FUNCTIONS
 
     @property
     def table_number(self) -> int:

@@ -268,7 +268,7 @@ SABOTAGES = (
                 f"{DEDUP}_move",
                 "shard.out_offset = offset",
                 "shard.out_offset = offset\n"
-                "        shard.devices = _restored("
+                "        shard.devices = _restore_shard("
                 "False, 0, -1, _shard_decoder.decode(batch_body(header, memoryview(body)))).devices",
             ),
             Edit("tests.simulation.flow.workers:deduplicate", "header.kind is Kind.IN", "not header.device"),
